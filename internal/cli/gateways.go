@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 )
@@ -14,6 +15,13 @@ func (a *app) printGateways(res *controlv1.GetStatusResponse) error {
 	var rows [][]string
 	for _, g := range res.GetGateways() {
 		rows = append(rows, []string{g.GetName(), g.GetCell(), g.GetRelease(), g.GetProblem()})
+	}
+	for _, g := range res.GetStoppedGateways() {
+		remark := "down: it has crashed, or cannot reach etcd"
+		if at := g.GetShutDownAt(); at != nil {
+			remark = "stopped at " + at.AsTime().Format(time.RFC3339)
+		}
+		rows = append(rows, []string{g.GetName(), g.GetCell(), g.GetRelease(), remark})
 	}
 	if len(rows) == 0 {
 		return nil

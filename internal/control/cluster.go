@@ -35,7 +35,7 @@ func (s clusterService) GetStatus(
 		return nil, err
 	}
 	var wg sync.WaitGroup // all wait for a timeout while etcd is down
-	wg.Go(func() { resp.Gateways, resp.GatewaysUnknown = s.gateways(ctx) })
+	wg.Go(func() { s.addGateways(ctx, resp) })
 	wg.Go(func() { resp.Overload, _ = s.insight.Overload(ctx, req.Msg.GetKeyspace()) }) // absent means unknown
 	wg.Go(func() { resp.Spec = s.specStatus(ctx) })
 	wg.Go(func() { s.addBinlogStatus(ctx, resp.GetKeyspaces()) })

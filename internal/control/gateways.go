@@ -3,6 +3,8 @@ package control
 import (
 	"context"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
@@ -26,4 +28,28 @@ func (s *Server) gateways(ctx context.Context) (list []*controlv1.GatewayStatus,
 		})
 	}
 	return list, nil
+}
+
+// addGateways adds the registered gateways to a status, and those that have stopped.
+func (s *Server) addGateways(ctx context.Context, status *controlv1.GetStatusResponse) {
+	if status.Gateways, status.GatewaysUnknown = s.gateways(ctx); status.GatewaysUnknown != nil {
+		return
+	}
+	var running []string
+	for _, g := range status.GetGateways() {
+		running = append(running, g.GetName())
+	}
+	ctx, cancel := s.Topo.WithTimeout(ctx, workflowsTimeout, topoRequests)
+	defer cancel()
+	stopped, err := bus.Stopped(ctx, s.Topo, running)
+	if err != nil {
+		status.GatewaysUnknown = new(err.Error())
+	}
+	for _, g := range stopped {
+		out := &controlv1.StoppedGateway{Name: &g.Name, Release: &g.Release, Cell: &g.Cell}
+		if !g.ShutDown.IsZero() {
+			out.ShutDownAt = timestamppb.New(g.ShutDown)
+		}
+		status.StoppedGateways = append(status.StoppedGateways, out)
+	}
 }

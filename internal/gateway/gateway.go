@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/audit"
 	"github.com/pelorusdb/pelorus/internal/base/obs"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
@@ -241,6 +242,8 @@ func (g *gateway) run(ctx context.Context) error {
 	if err := g.clusterVersion.Join(ctx, register); err != nil {
 		return err
 	}
+	sighting := bus.Sighting{Name: gatewayName(addr), Release: version.Version, Cell: g.cfg.Cell}
+	wg.Go(func() { sighting.Keep(workCtx, g.topo) })
 	g.clock.Await(ctx)
 	g.ready.Store(true)
 	if g.cfg.ReusePort {

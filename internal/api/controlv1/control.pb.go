@@ -211,9 +211,11 @@ type GetStatusResponse struct {
 	// spec is the reconciler's status. It is absent if the cluster has no spec, or etcd does not answer.
 	Spec *specv1.Status `protobuf:"bytes,22,opt,name=spec" json:"spec,omitempty"`
 	// overload is the result of QueryService.GetOverload. It is absent if that is unknown.
-	Overload      *GetOverloadResponse `protobuf:"bytes,23,opt,name=overload" json:"overload,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Overload *GetOverloadResponse `protobuf:"bytes,23,opt,name=overload" json:"overload,omitempty"`
+	// stopped_gateways lists the gateways that ran recently and are no longer registered.
+	StoppedGateways []*StoppedGateway `protobuf:"bytes,24,rep,name=stopped_gateways,json=stoppedGateways" json:"stopped_gateways,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *GetStatusResponse) Reset() {
@@ -316,6 +318,84 @@ func (x *GetStatusResponse) GetOverload() *GetOverloadResponse {
 	return nil
 }
 
+func (x *GetStatusResponse) GetStoppedGateways() []*StoppedGateway {
+	if x != nil {
+		return x.StoppedGateways
+	}
+	return nil
+}
+
+// StoppedGateway is a gateway whose name no registered gateway has. It is listed for an hour after
+// a shutdown, and otherwise for a day.
+type StoppedGateway struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Name    *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	Release *string                `protobuf:"bytes,2,opt,name=release" json:"release,omitempty"`
+	Cell    *string                `protobuf:"bytes,3,opt,name=cell" json:"cell,omitempty"`
+	// shut_down_at is absent if the gateway has crashed, or cannot reach etcd.
+	ShutDownAt    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=shut_down_at,json=shutDownAt" json:"shut_down_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoppedGateway) Reset() {
+	*x = StoppedGateway{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoppedGateway) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoppedGateway) ProtoMessage() {}
+
+func (x *StoppedGateway) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoppedGateway.ProtoReflect.Descriptor instead.
+func (*StoppedGateway) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *StoppedGateway) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *StoppedGateway) GetRelease() string {
+	if x != nil && x.Release != nil {
+		return *x.Release
+	}
+	return ""
+}
+
+func (x *StoppedGateway) GetCell() string {
+	if x != nil && x.Cell != nil {
+		return *x.Cell
+	}
+	return ""
+}
+
+func (x *StoppedGateway) GetShutDownAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ShutDownAt
+	}
+	return nil
+}
+
 // GatewayStatus is what a running gateway reports about itself.
 type GatewayStatus struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -335,7 +415,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[2]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -347,7 +427,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[2]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -360,7 +440,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *GatewayStatus) GetName() string {
@@ -428,7 +508,7 @@ type KeyspaceStatus struct {
 
 func (x *KeyspaceStatus) Reset() {
 	*x = KeyspaceStatus{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[3]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -440,7 +520,7 @@ func (x *KeyspaceStatus) String() string {
 func (*KeyspaceStatus) ProtoMessage() {}
 
 func (x *KeyspaceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[3]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -453,7 +533,7 @@ func (x *KeyspaceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceStatus.ProtoReflect.Descriptor instead.
 func (*KeyspaceStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *KeyspaceStatus) GetName() string {
@@ -509,7 +589,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[4]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -521,7 +601,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[4]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -534,7 +614,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ShardStatus) GetKeyspace() string {
@@ -606,7 +686,7 @@ type TabletStatus struct {
 
 func (x *TabletStatus) Reset() {
 	*x = TabletStatus{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[5]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -618,7 +698,7 @@ func (x *TabletStatus) String() string {
 func (*TabletStatus) ProtoMessage() {}
 
 func (x *TabletStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[5]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -631,7 +711,7 @@ func (x *TabletStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TabletStatus.ProtoReflect.Descriptor instead.
 func (*TabletStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TabletStatus) GetTablet() *topov1.Tablet {
@@ -692,7 +772,7 @@ type RunDoctorRequest struct {
 
 func (x *RunDoctorRequest) Reset() {
 	*x = RunDoctorRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -704,7 +784,7 @@ func (x *RunDoctorRequest) String() string {
 func (*RunDoctorRequest) ProtoMessage() {}
 
 func (x *RunDoctorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -717,7 +797,7 @@ func (x *RunDoctorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunDoctorRequest.ProtoReflect.Descriptor instead.
 func (*RunDoctorRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RunDoctorRequest) GetKeyspace() string {
@@ -740,7 +820,7 @@ type RunDoctorResponse struct {
 
 func (x *RunDoctorResponse) Reset() {
 	*x = RunDoctorResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -752,7 +832,7 @@ func (x *RunDoctorResponse) String() string {
 func (*RunDoctorResponse) ProtoMessage() {}
 
 func (x *RunDoctorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -765,7 +845,7 @@ func (x *RunDoctorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunDoctorResponse.ProtoReflect.Descriptor instead.
 func (*RunDoctorResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RunDoctorResponse) GetFindings() []*Finding {
@@ -811,7 +891,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -823,7 +903,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -836,7 +916,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Finding) GetSeverity() Severity {
@@ -884,7 +964,7 @@ type GetVersionRequest struct {
 
 func (x *GetVersionRequest) Reset() {
 	*x = GetVersionRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -896,7 +976,7 @@ func (x *GetVersionRequest) String() string {
 func (*GetVersionRequest) ProtoMessage() {}
 
 func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -909,7 +989,7 @@ func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionRequest.ProtoReflect.Descriptor instead.
 func (*GetVersionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetVersionRequest) GetCluster() bool {
@@ -932,7 +1012,7 @@ type GetVersionResponse struct {
 
 func (x *GetVersionResponse) Reset() {
 	*x = GetVersionResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -944,7 +1024,7 @@ func (x *GetVersionResponse) String() string {
 func (*GetVersionResponse) ProtoMessage() {}
 
 func (x *GetVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -957,7 +1037,7 @@ func (x *GetVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionResponse.ProtoReflect.Descriptor instead.
 func (*GetVersionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GetVersionResponse) GetControlVersion() string {
@@ -1001,7 +1081,7 @@ type ComponentVersion struct {
 
 func (x *ComponentVersion) Reset() {
 	*x = ComponentVersion{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1013,7 +1093,7 @@ func (x *ComponentVersion) String() string {
 func (*ComponentVersion) ProtoMessage() {}
 
 func (x *ComponentVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1026,7 +1106,7 @@ func (x *ComponentVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ComponentVersion.ProtoReflect.Descriptor instead.
 func (*ComponentVersion) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ComponentVersion) GetTablet() string {
@@ -1065,7 +1145,7 @@ type GetRoutingRulesRequest struct {
 
 func (x *GetRoutingRulesRequest) Reset() {
 	*x = GetRoutingRulesRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[12]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1077,7 +1157,7 @@ func (x *GetRoutingRulesRequest) String() string {
 func (*GetRoutingRulesRequest) ProtoMessage() {}
 
 func (x *GetRoutingRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[12]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1090,7 +1170,7 @@ func (x *GetRoutingRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRoutingRulesRequest.ProtoReflect.Descriptor instead.
 func (*GetRoutingRulesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{13}
 }
 
 type GetRoutingRulesResponse struct {
@@ -1105,7 +1185,7 @@ type GetRoutingRulesResponse struct {
 
 func (x *GetRoutingRulesResponse) Reset() {
 	*x = GetRoutingRulesResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[13]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1117,7 +1197,7 @@ func (x *GetRoutingRulesResponse) String() string {
 func (*GetRoutingRulesResponse) ProtoMessage() {}
 
 func (x *GetRoutingRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[13]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1130,7 +1210,7 @@ func (x *GetRoutingRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRoutingRulesResponse.ProtoReflect.Descriptor instead.
 func (*GetRoutingRulesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetRoutingRulesResponse) GetJson() string {
@@ -1159,7 +1239,7 @@ type ApplyRoutingRulesRequest struct {
 
 func (x *ApplyRoutingRulesRequest) Reset() {
 	*x = ApplyRoutingRulesRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[14]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1171,7 +1251,7 @@ func (x *ApplyRoutingRulesRequest) String() string {
 func (*ApplyRoutingRulesRequest) ProtoMessage() {}
 
 func (x *ApplyRoutingRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[14]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1184,7 +1264,7 @@ func (x *ApplyRoutingRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRoutingRulesRequest.ProtoReflect.Descriptor instead.
 func (*ApplyRoutingRulesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ApplyRoutingRulesRequest) GetJson() string {
@@ -1218,7 +1298,7 @@ type ApplyRoutingRulesResponse struct {
 
 func (x *ApplyRoutingRulesResponse) Reset() {
 	*x = ApplyRoutingRulesResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[15]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1230,7 +1310,7 @@ func (x *ApplyRoutingRulesResponse) String() string {
 func (*ApplyRoutingRulesResponse) ProtoMessage() {}
 
 func (x *ApplyRoutingRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[15]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1243,7 +1323,7 @@ func (x *ApplyRoutingRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRoutingRulesResponse.ProtoReflect.Descriptor instead.
 func (*ApplyRoutingRulesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ApplyRoutingRulesResponse) GetJson() string {
@@ -1277,7 +1357,7 @@ type CreateKeyspaceRequest struct {
 
 func (x *CreateKeyspaceRequest) Reset() {
 	*x = CreateKeyspaceRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[16]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1289,7 +1369,7 @@ func (x *CreateKeyspaceRequest) String() string {
 func (*CreateKeyspaceRequest) ProtoMessage() {}
 
 func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[16]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1302,7 +1382,7 @@ func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CreateKeyspaceRequest) GetName() string {
@@ -1357,7 +1437,7 @@ type CreateKeyspaceResponse struct {
 
 func (x *CreateKeyspaceResponse) Reset() {
 	*x = CreateKeyspaceResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[17]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1369,7 +1449,7 @@ func (x *CreateKeyspaceResponse) String() string {
 func (*CreateKeyspaceResponse) ProtoMessage() {}
 
 func (x *CreateKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[17]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1382,7 +1462,7 @@ func (x *CreateKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CreateKeyspaceResponse) GetKeyspace() *topov1.Keyspace {
@@ -1407,7 +1487,7 @@ type ListKeyspacesRequest struct {
 
 func (x *ListKeyspacesRequest) Reset() {
 	*x = ListKeyspacesRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[18]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1419,7 +1499,7 @@ func (x *ListKeyspacesRequest) String() string {
 func (*ListKeyspacesRequest) ProtoMessage() {}
 
 func (x *ListKeyspacesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[18]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1432,7 +1512,7 @@ func (x *ListKeyspacesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeyspacesRequest.ProtoReflect.Descriptor instead.
 func (*ListKeyspacesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{19}
 }
 
 type ListKeyspacesResponse struct {
@@ -1446,7 +1526,7 @@ type ListKeyspacesResponse struct {
 
 func (x *ListKeyspacesResponse) Reset() {
 	*x = ListKeyspacesResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[19]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1458,7 +1538,7 @@ func (x *ListKeyspacesResponse) String() string {
 func (*ListKeyspacesResponse) ProtoMessage() {}
 
 func (x *ListKeyspacesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[19]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1471,7 +1551,7 @@ func (x *ListKeyspacesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeyspacesResponse.ProtoReflect.Descriptor instead.
 func (*ListKeyspacesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListKeyspacesResponse) GetKeyspaces() []*topov1.Keyspace {
@@ -1497,7 +1577,7 @@ type GetKeyspaceRequest struct {
 
 func (x *GetKeyspaceRequest) Reset() {
 	*x = GetKeyspaceRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[20]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1509,7 +1589,7 @@ func (x *GetKeyspaceRequest) String() string {
 func (*GetKeyspaceRequest) ProtoMessage() {}
 
 func (x *GetKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[20]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1522,7 +1602,7 @@ func (x *GetKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetKeyspaceRequest) GetName() string {
@@ -1544,7 +1624,7 @@ type GetKeyspaceResponse struct {
 
 func (x *GetKeyspaceResponse) Reset() {
 	*x = GetKeyspaceResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[21]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1556,7 +1636,7 @@ func (x *GetKeyspaceResponse) String() string {
 func (*GetKeyspaceResponse) ProtoMessage() {}
 
 func (x *GetKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[21]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1569,7 +1649,7 @@ func (x *GetKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetKeyspaceResponse) GetKeyspace() *topov1.Keyspace {
@@ -1612,7 +1692,7 @@ type UpdateKeyspaceRequest struct {
 
 func (x *UpdateKeyspaceRequest) Reset() {
 	*x = UpdateKeyspaceRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[22]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1624,7 +1704,7 @@ func (x *UpdateKeyspaceRequest) String() string {
 func (*UpdateKeyspaceRequest) ProtoMessage() {}
 
 func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[22]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1637,7 +1717,7 @@ func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *UpdateKeyspaceRequest) GetName() string {
@@ -1698,7 +1778,7 @@ type UpdateKeyspaceResponse struct {
 
 func (x *UpdateKeyspaceResponse) Reset() {
 	*x = UpdateKeyspaceResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[23]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1710,7 +1790,7 @@ func (x *UpdateKeyspaceResponse) String() string {
 func (*UpdateKeyspaceResponse) ProtoMessage() {}
 
 func (x *UpdateKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[23]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1723,7 +1803,7 @@ func (x *UpdateKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*UpdateKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *UpdateKeyspaceResponse) GetKeyspace() *topov1.Keyspace {
@@ -1747,7 +1827,7 @@ type DeleteKeyspaceRequest struct {
 
 func (x *DeleteKeyspaceRequest) Reset() {
 	*x = DeleteKeyspaceRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[24]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1759,7 +1839,7 @@ func (x *DeleteKeyspaceRequest) String() string {
 func (*DeleteKeyspaceRequest) ProtoMessage() {}
 
 func (x *DeleteKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[24]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1772,7 +1852,7 @@ func (x *DeleteKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DeleteKeyspaceRequest) GetName() string {
@@ -1804,7 +1884,7 @@ type DeleteKeyspaceResponse struct {
 
 func (x *DeleteKeyspaceResponse) Reset() {
 	*x = DeleteKeyspaceResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[25]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1816,7 +1896,7 @@ func (x *DeleteKeyspaceResponse) String() string {
 func (*DeleteKeyspaceResponse) ProtoMessage() {}
 
 func (x *DeleteKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[25]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1829,7 +1909,7 @@ func (x *DeleteKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{26}
 }
 
 type GetVSchemaRequest struct {
@@ -1841,7 +1921,7 @@ type GetVSchemaRequest struct {
 
 func (x *GetVSchemaRequest) Reset() {
 	*x = GetVSchemaRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[26]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1853,7 +1933,7 @@ func (x *GetVSchemaRequest) String() string {
 func (*GetVSchemaRequest) ProtoMessage() {}
 
 func (x *GetVSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[26]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1866,7 +1946,7 @@ func (x *GetVSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVSchemaRequest.ProtoReflect.Descriptor instead.
 func (*GetVSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetVSchemaRequest) GetDatabase() string {
@@ -1887,7 +1967,7 @@ type GetVSchemaResponse struct {
 
 func (x *GetVSchemaResponse) Reset() {
 	*x = GetVSchemaResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[27]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1899,7 +1979,7 @@ func (x *GetVSchemaResponse) String() string {
 func (*GetVSchemaResponse) ProtoMessage() {}
 
 func (x *GetVSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[27]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1912,7 +1992,7 @@ func (x *GetVSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVSchemaResponse.ProtoReflect.Descriptor instead.
 func (*GetVSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetVSchemaResponse) GetJson() string {
@@ -1952,7 +2032,7 @@ type ApplyVSchemaRequest struct {
 
 func (x *ApplyVSchemaRequest) Reset() {
 	*x = ApplyVSchemaRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[28]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1964,7 +2044,7 @@ func (x *ApplyVSchemaRequest) String() string {
 func (*ApplyVSchemaRequest) ProtoMessage() {}
 
 func (x *ApplyVSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[28]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1977,7 +2057,7 @@ func (x *ApplyVSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyVSchemaRequest.ProtoReflect.Descriptor instead.
 func (*ApplyVSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ApplyVSchemaRequest) GetDatabase() string {
@@ -2027,7 +2107,7 @@ type ApplyVSchemaResponse struct {
 
 func (x *ApplyVSchemaResponse) Reset() {
 	*x = ApplyVSchemaResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[29]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2039,7 +2119,7 @@ func (x *ApplyVSchemaResponse) String() string {
 func (*ApplyVSchemaResponse) ProtoMessage() {}
 
 func (x *ApplyVSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[29]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2052,7 +2132,7 @@ func (x *ApplyVSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyVSchemaResponse.ProtoReflect.Descriptor instead.
 func (*ApplyVSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ApplyVSchemaResponse) GetJson() string {
@@ -2089,7 +2169,7 @@ type GetSchemaRequest struct {
 
 func (x *GetSchemaRequest) Reset() {
 	*x = GetSchemaRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[30]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2101,7 +2181,7 @@ func (x *GetSchemaRequest) String() string {
 func (*GetSchemaRequest) ProtoMessage() {}
 
 func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[30]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2114,7 +2194,7 @@ func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*GetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{30}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetSchemaRequest) GetDatabase() string {
@@ -2150,7 +2230,7 @@ type GetSchemaResponse struct {
 
 func (x *GetSchemaResponse) Reset() {
 	*x = GetSchemaResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[31]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2162,7 +2242,7 @@ func (x *GetSchemaResponse) String() string {
 func (*GetSchemaResponse) ProtoMessage() {}
 
 func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[31]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2175,7 +2255,7 @@ func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*GetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{31}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetSchemaResponse) GetKeyspace() string {
@@ -2227,7 +2307,7 @@ type ApplySchemaRequest struct {
 
 func (x *ApplySchemaRequest) Reset() {
 	*x = ApplySchemaRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[32]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2239,7 +2319,7 @@ func (x *ApplySchemaRequest) String() string {
 func (*ApplySchemaRequest) ProtoMessage() {}
 
 func (x *ApplySchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[32]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2252,7 +2332,7 @@ func (x *ApplySchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySchemaRequest.ProtoReflect.Descriptor instead.
 func (*ApplySchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{32}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ApplySchemaRequest) GetDatabase() string {
@@ -2322,7 +2402,7 @@ type ApplySchemaResponse struct {
 
 func (x *ApplySchemaResponse) Reset() {
 	*x = ApplySchemaResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[33]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2334,7 +2414,7 @@ func (x *ApplySchemaResponse) String() string {
 func (*ApplySchemaResponse) ProtoMessage() {}
 
 func (x *ApplySchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[33]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2347,7 +2427,7 @@ func (x *ApplySchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySchemaResponse.ProtoReflect.Descriptor instead.
 func (*ApplySchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{33}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ApplySchemaResponse) GetStatements() []string {
@@ -2401,7 +2481,7 @@ type ShardSchemaResult struct {
 
 func (x *ShardSchemaResult) Reset() {
 	*x = ShardSchemaResult{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[34]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2413,7 +2493,7 @@ func (x *ShardSchemaResult) String() string {
 func (*ShardSchemaResult) ProtoMessage() {}
 
 func (x *ShardSchemaResult) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[34]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2426,7 +2506,7 @@ func (x *ShardSchemaResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardSchemaResult.ProtoReflect.Descriptor instead.
 func (*ShardSchemaResult) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{34}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ShardSchemaResult) GetShard() string {
@@ -2485,7 +2565,7 @@ type CreateShardRequest struct {
 
 func (x *CreateShardRequest) Reset() {
 	*x = CreateShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[35]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2497,7 +2577,7 @@ func (x *CreateShardRequest) String() string {
 func (*CreateShardRequest) ProtoMessage() {}
 
 func (x *CreateShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[35]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2510,7 +2590,7 @@ func (x *CreateShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShardRequest.ProtoReflect.Descriptor instead.
 func (*CreateShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{35}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CreateShardRequest) GetKeyspace() string {
@@ -2550,7 +2630,7 @@ type CreateShardResponse struct {
 
 func (x *CreateShardResponse) Reset() {
 	*x = CreateShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[36]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2562,7 +2642,7 @@ func (x *CreateShardResponse) String() string {
 func (*CreateShardResponse) ProtoMessage() {}
 
 func (x *CreateShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[36]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2575,7 +2655,7 @@ func (x *CreateShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShardResponse.ProtoReflect.Descriptor instead.
 func (*CreateShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{36}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CreateShardResponse) GetShard() *topov1.Shard {
@@ -2595,7 +2675,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[37]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2607,7 +2687,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[37]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2620,7 +2700,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{37}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListShardsRequest) GetKeyspace() string {
@@ -2641,7 +2721,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[38]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2653,7 +2733,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[38]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2666,7 +2746,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{38}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListShardsResponse) GetShards() []*topov1.Shard {
@@ -2693,7 +2773,7 @@ type GetShardRequest struct {
 
 func (x *GetShardRequest) Reset() {
 	*x = GetShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[39]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2705,7 +2785,7 @@ func (x *GetShardRequest) String() string {
 func (*GetShardRequest) ProtoMessage() {}
 
 func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[39]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2718,7 +2798,7 @@ func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardRequest.ProtoReflect.Descriptor instead.
 func (*GetShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{39}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetShardRequest) GetKeyspace() string {
@@ -2749,7 +2829,7 @@ type GetShardResponse struct {
 
 func (x *GetShardResponse) Reset() {
 	*x = GetShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[40]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2761,7 +2841,7 @@ func (x *GetShardResponse) String() string {
 func (*GetShardResponse) ProtoMessage() {}
 
 func (x *GetShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[40]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2774,7 +2854,7 @@ func (x *GetShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardResponse.ProtoReflect.Descriptor instead.
 func (*GetShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{40}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetShardResponse) GetShard() *topov1.Shard {
@@ -2825,7 +2905,7 @@ type UpdateShardRequest struct {
 
 func (x *UpdateShardRequest) Reset() {
 	*x = UpdateShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[41]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2837,7 +2917,7 @@ func (x *UpdateShardRequest) String() string {
 func (*UpdateShardRequest) ProtoMessage() {}
 
 func (x *UpdateShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[41]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2850,7 +2930,7 @@ func (x *UpdateShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShardRequest.ProtoReflect.Descriptor instead.
 func (*UpdateShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{41}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *UpdateShardRequest) GetKeyspace() string {
@@ -2890,7 +2970,7 @@ type UpdateShardResponse struct {
 
 func (x *UpdateShardResponse) Reset() {
 	*x = UpdateShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[42]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2902,7 +2982,7 @@ func (x *UpdateShardResponse) String() string {
 func (*UpdateShardResponse) ProtoMessage() {}
 
 func (x *UpdateShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[42]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2915,7 +2995,7 @@ func (x *UpdateShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShardResponse.ProtoReflect.Descriptor instead.
 func (*UpdateShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{42}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *UpdateShardResponse) GetShard() *topov1.Shard {
@@ -2941,7 +3021,7 @@ type DeleteShardRequest struct {
 
 func (x *DeleteShardRequest) Reset() {
 	*x = DeleteShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[43]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2953,7 +3033,7 @@ func (x *DeleteShardRequest) String() string {
 func (*DeleteShardRequest) ProtoMessage() {}
 
 func (x *DeleteShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[43]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2966,7 +3046,7 @@ func (x *DeleteShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShardRequest.ProtoReflect.Descriptor instead.
 func (*DeleteShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{43}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DeleteShardRequest) GetKeyspace() string {
@@ -3014,7 +3094,7 @@ type DeleteShardResponse struct {
 
 func (x *DeleteShardResponse) Reset() {
 	*x = DeleteShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[44]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3026,7 +3106,7 @@ func (x *DeleteShardResponse) String() string {
 func (*DeleteShardResponse) ProtoMessage() {}
 
 func (x *DeleteShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[44]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3039,7 +3119,7 @@ func (x *DeleteShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShardResponse.ProtoReflect.Descriptor instead.
 func (*DeleteShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{44}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DeleteShardResponse) GetWarnings() []string {
@@ -3066,7 +3146,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[45]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3078,7 +3158,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[45]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3091,7 +3171,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{45}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Step) GetName() string {
@@ -3153,7 +3233,7 @@ type InitShardRequest struct {
 
 func (x *InitShardRequest) Reset() {
 	*x = InitShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[46]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3165,7 +3245,7 @@ func (x *InitShardRequest) String() string {
 func (*InitShardRequest) ProtoMessage() {}
 
 func (x *InitShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[46]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3178,7 +3258,7 @@ func (x *InitShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitShardRequest.ProtoReflect.Descriptor instead.
 func (*InitShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{46}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *InitShardRequest) GetKeyspace() string {
@@ -3233,7 +3313,7 @@ type InitShardResponse struct {
 
 func (x *InitShardResponse) Reset() {
 	*x = InitShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[47]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3245,7 +3325,7 @@ func (x *InitShardResponse) String() string {
 func (*InitShardResponse) ProtoMessage() {}
 
 func (x *InitShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[47]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3258,7 +3338,7 @@ func (x *InitShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitShardResponse.ProtoReflect.Descriptor instead.
 func (*InitShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{47}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *InitShardResponse) GetShard() *topov1.Shard {
@@ -3293,7 +3373,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[48]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3305,7 +3385,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[48]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3318,7 +3398,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{48}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *VerifyRequest) GetKeyspace() string {
@@ -3372,7 +3452,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[49]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3384,7 +3464,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[49]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3397,7 +3477,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{49}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *VerifyResponse) GetWorkflow() *workflowv1.Workflow {
@@ -3416,7 +3496,7 @@ type ListIndexesRequest struct {
 
 func (x *ListIndexesRequest) Reset() {
 	*x = ListIndexesRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[50]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3428,7 +3508,7 @@ func (x *ListIndexesRequest) String() string {
 func (*ListIndexesRequest) ProtoMessage() {}
 
 func (x *ListIndexesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[50]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3441,7 +3521,7 @@ func (x *ListIndexesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIndexesRequest.ProtoReflect.Descriptor instead.
 func (*ListIndexesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{50}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListIndexesRequest) GetDatabase() string {
@@ -3460,7 +3540,7 @@ type ListIndexesResponse struct {
 
 func (x *ListIndexesResponse) Reset() {
 	*x = ListIndexesResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[51]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3472,7 +3552,7 @@ func (x *ListIndexesResponse) String() string {
 func (*ListIndexesResponse) ProtoMessage() {}
 
 func (x *ListIndexesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[51]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3485,7 +3565,7 @@ func (x *ListIndexesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIndexesResponse.ProtoReflect.Descriptor instead.
 func (*ListIndexesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{51}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListIndexesResponse) GetIndexes() []*GlobalIndex {
@@ -3517,7 +3597,7 @@ type GlobalIndex struct {
 
 func (x *GlobalIndex) Reset() {
 	*x = GlobalIndex{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[52]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3529,7 +3609,7 @@ func (x *GlobalIndex) String() string {
 func (*GlobalIndex) ProtoMessage() {}
 
 func (x *GlobalIndex) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[52]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3542,7 +3622,7 @@ func (x *GlobalIndex) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GlobalIndex.ProtoReflect.Descriptor instead.
 func (*GlobalIndex) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{52}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GlobalIndex) GetTable() string {
@@ -3614,7 +3694,7 @@ type RebuildIndexesRequest struct {
 
 func (x *RebuildIndexesRequest) Reset() {
 	*x = RebuildIndexesRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[53]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3626,7 +3706,7 @@ func (x *RebuildIndexesRequest) String() string {
 func (*RebuildIndexesRequest) ProtoMessage() {}
 
 func (x *RebuildIndexesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[53]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3639,7 +3719,7 @@ func (x *RebuildIndexesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebuildIndexesRequest.ProtoReflect.Descriptor instead.
 func (*RebuildIndexesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{53}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RebuildIndexesRequest) GetDatabase() string {
@@ -3681,7 +3761,7 @@ type RebuildIndexesResponse struct {
 
 func (x *RebuildIndexesResponse) Reset() {
 	*x = RebuildIndexesResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[54]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3693,7 +3773,7 @@ func (x *RebuildIndexesResponse) String() string {
 func (*RebuildIndexesResponse) ProtoMessage() {}
 
 func (x *RebuildIndexesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[54]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3706,7 +3786,7 @@ func (x *RebuildIndexesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebuildIndexesResponse.ProtoReflect.Descriptor instead.
 func (*RebuildIndexesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{54}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RebuildIndexesResponse) GetWorkflow() *workflowv1.Workflow {
@@ -3742,7 +3822,7 @@ type ReparentPlannedRequest struct {
 
 func (x *ReparentPlannedRequest) Reset() {
 	*x = ReparentPlannedRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[55]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3754,7 +3834,7 @@ func (x *ReparentPlannedRequest) String() string {
 func (*ReparentPlannedRequest) ProtoMessage() {}
 
 func (x *ReparentPlannedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[55]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3767,7 +3847,7 @@ func (x *ReparentPlannedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReparentPlannedRequest.ProtoReflect.Descriptor instead.
 func (*ReparentPlannedRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{55}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ReparentPlannedRequest) GetKeyspace() string {
@@ -3829,7 +3909,7 @@ type ReparentPlannedResponse struct {
 
 func (x *ReparentPlannedResponse) Reset() {
 	*x = ReparentPlannedResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[56]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3841,7 +3921,7 @@ func (x *ReparentPlannedResponse) String() string {
 func (*ReparentPlannedResponse) ProtoMessage() {}
 
 func (x *ReparentPlannedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[56]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3854,7 +3934,7 @@ func (x *ReparentPlannedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReparentPlannedResponse.ProtoReflect.Descriptor instead.
 func (*ReparentPlannedResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{56}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReparentPlannedResponse) GetShard() *topov1.Shard {
@@ -3887,7 +3967,7 @@ type ReparentEmergencyRequest struct {
 
 func (x *ReparentEmergencyRequest) Reset() {
 	*x = ReparentEmergencyRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[57]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3899,7 +3979,7 @@ func (x *ReparentEmergencyRequest) String() string {
 func (*ReparentEmergencyRequest) ProtoMessage() {}
 
 func (x *ReparentEmergencyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[57]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3912,7 +3992,7 @@ func (x *ReparentEmergencyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReparentEmergencyRequest.ProtoReflect.Descriptor instead.
 func (*ReparentEmergencyRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{57}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ReparentEmergencyRequest) GetKeyspace() string {
@@ -3967,7 +4047,7 @@ type ReparentEmergencyResponse struct {
 
 func (x *ReparentEmergencyResponse) Reset() {
 	*x = ReparentEmergencyResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[58]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3979,7 +4059,7 @@ func (x *ReparentEmergencyResponse) String() string {
 func (*ReparentEmergencyResponse) ProtoMessage() {}
 
 func (x *ReparentEmergencyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[58]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3992,7 +4072,7 @@ func (x *ReparentEmergencyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReparentEmergencyResponse.ProtoReflect.Descriptor instead.
 func (*ReparentEmergencyResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{58}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ReparentEmergencyResponse) GetShard() *topov1.Shard {
@@ -4021,7 +4101,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[59]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4033,7 +4113,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[59]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4046,7 +4126,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{59}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListTransactionsRequest) GetKeyspace() string {
@@ -4079,7 +4159,7 @@ type ListTransactionsResponse struct {
 
 func (x *ListTransactionsResponse) Reset() {
 	*x = ListTransactionsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[60]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4091,7 +4171,7 @@ func (x *ListTransactionsResponse) String() string {
 func (*ListTransactionsResponse) ProtoMessage() {}
 
 func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[60]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4104,7 +4184,7 @@ func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsResponse.ProtoReflect.Descriptor instead.
 func (*ListTransactionsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{60}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListTransactionsResponse) GetTransactions() []*tabletv1.Transaction {
@@ -4127,7 +4207,7 @@ type RetryTransactionRequest struct {
 
 func (x *RetryTransactionRequest) Reset() {
 	*x = RetryTransactionRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[61]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4139,7 +4219,7 @@ func (x *RetryTransactionRequest) String() string {
 func (*RetryTransactionRequest) ProtoMessage() {}
 
 func (x *RetryTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[61]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4152,7 +4232,7 @@ func (x *RetryTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryTransactionRequest.ProtoReflect.Descriptor instead.
 func (*RetryTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{61}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RetryTransactionRequest) GetKeyspace() string {
@@ -4191,7 +4271,7 @@ type RetryTransactionResponse struct {
 
 func (x *RetryTransactionResponse) Reset() {
 	*x = RetryTransactionResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[62]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4203,7 +4283,7 @@ func (x *RetryTransactionResponse) String() string {
 func (*RetryTransactionResponse) ProtoMessage() {}
 
 func (x *RetryTransactionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[62]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4216,7 +4296,7 @@ func (x *RetryTransactionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryTransactionResponse.ProtoReflect.Descriptor instead.
 func (*RetryTransactionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{62}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{63}
 }
 
 type DiscardTransactionRequest struct {
@@ -4230,7 +4310,7 @@ type DiscardTransactionRequest struct {
 
 func (x *DiscardTransactionRequest) Reset() {
 	*x = DiscardTransactionRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[63]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4242,7 +4322,7 @@ func (x *DiscardTransactionRequest) String() string {
 func (*DiscardTransactionRequest) ProtoMessage() {}
 
 func (x *DiscardTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[63]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4255,7 +4335,7 @@ func (x *DiscardTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardTransactionRequest.ProtoReflect.Descriptor instead.
 func (*DiscardTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{63}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DiscardTransactionRequest) GetKeyspace() string {
@@ -4287,7 +4367,7 @@ type DiscardTransactionResponse struct {
 
 func (x *DiscardTransactionResponse) Reset() {
 	*x = DiscardTransactionResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[64]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4299,7 +4379,7 @@ func (x *DiscardTransactionResponse) String() string {
 func (*DiscardTransactionResponse) ProtoMessage() {}
 
 func (x *DiscardTransactionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[64]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4312,7 +4392,7 @@ func (x *DiscardTransactionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardTransactionResponse.ProtoReflect.Descriptor instead.
 func (*DiscardTransactionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{64}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{65}
 }
 
 type ListTabletsRequest struct {
@@ -4326,7 +4406,7 @@ type ListTabletsRequest struct {
 
 func (x *ListTabletsRequest) Reset() {
 	*x = ListTabletsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[65]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4338,7 +4418,7 @@ func (x *ListTabletsRequest) String() string {
 func (*ListTabletsRequest) ProtoMessage() {}
 
 func (x *ListTabletsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[65]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4351,7 +4431,7 @@ func (x *ListTabletsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTabletsRequest.ProtoReflect.Descriptor instead.
 func (*ListTabletsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{65}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListTabletsRequest) GetKeyspace() string {
@@ -4384,7 +4464,7 @@ type ListTabletsResponse struct {
 
 func (x *ListTabletsResponse) Reset() {
 	*x = ListTabletsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[66]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4396,7 +4476,7 @@ func (x *ListTabletsResponse) String() string {
 func (*ListTabletsResponse) ProtoMessage() {}
 
 func (x *ListTabletsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[66]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4409,7 +4489,7 @@ func (x *ListTabletsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTabletsResponse.ProtoReflect.Descriptor instead.
 func (*ListTabletsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{66}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListTabletsResponse) GetTablets() []*TabletStatus {
@@ -4428,7 +4508,7 @@ type GetTabletRequest struct {
 
 func (x *GetTabletRequest) Reset() {
 	*x = GetTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4440,7 +4520,7 @@ func (x *GetTabletRequest) String() string {
 func (*GetTabletRequest) ProtoMessage() {}
 
 func (x *GetTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4453,7 +4533,7 @@ func (x *GetTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTabletRequest.ProtoReflect.Descriptor instead.
 func (*GetTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{67}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *GetTabletRequest) GetAlias() string {
@@ -4472,7 +4552,7 @@ type GetTabletResponse struct {
 
 func (x *GetTabletResponse) Reset() {
 	*x = GetTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4484,7 +4564,7 @@ func (x *GetTabletResponse) String() string {
 func (*GetTabletResponse) ProtoMessage() {}
 
 func (x *GetTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4497,7 +4577,7 @@ func (x *GetTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTabletResponse.ProtoReflect.Descriptor instead.
 func (*GetTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{68}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *GetTabletResponse) GetTablet() *TabletStatus {
@@ -4516,7 +4596,7 @@ type GetTabletStatusRequest struct {
 
 func (x *GetTabletStatusRequest) Reset() {
 	*x = GetTabletStatusRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4528,7 +4608,7 @@ func (x *GetTabletStatusRequest) String() string {
 func (*GetTabletStatusRequest) ProtoMessage() {}
 
 func (x *GetTabletStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4541,7 +4621,7 @@ func (x *GetTabletStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTabletStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetTabletStatusRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{69}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *GetTabletStatusRequest) GetAlias() string {
@@ -4560,7 +4640,7 @@ type GetTabletStatusResponse struct {
 
 func (x *GetTabletStatusResponse) Reset() {
 	*x = GetTabletStatusResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4572,7 +4652,7 @@ func (x *GetTabletStatusResponse) String() string {
 func (*GetTabletStatusResponse) ProtoMessage() {}
 
 func (x *GetTabletStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4585,7 +4665,7 @@ func (x *GetTabletStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTabletStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetTabletStatusResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{70}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *GetTabletStatusResponse) GetStatus() *tabletv1.FullStatus {
@@ -4605,7 +4685,7 @@ type SetTabletTypeRequest struct {
 
 func (x *SetTabletTypeRequest) Reset() {
 	*x = SetTabletTypeRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4617,7 +4697,7 @@ func (x *SetTabletTypeRequest) String() string {
 func (*SetTabletTypeRequest) ProtoMessage() {}
 
 func (x *SetTabletTypeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4630,7 +4710,7 @@ func (x *SetTabletTypeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTabletTypeRequest.ProtoReflect.Descriptor instead.
 func (*SetTabletTypeRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{71}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *SetTabletTypeRequest) GetAlias() string {
@@ -4656,7 +4736,7 @@ type SetTabletTypeResponse struct {
 
 func (x *SetTabletTypeResponse) Reset() {
 	*x = SetTabletTypeResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4668,7 +4748,7 @@ func (x *SetTabletTypeResponse) String() string {
 func (*SetTabletTypeResponse) ProtoMessage() {}
 
 func (x *SetTabletTypeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4681,7 +4761,7 @@ func (x *SetTabletTypeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTabletTypeResponse.ProtoReflect.Descriptor instead.
 func (*SetTabletTypeResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{72}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SetTabletTypeResponse) GetTablet() *topov1.Tablet {
@@ -4704,7 +4784,7 @@ type UpdateTabletRequest struct {
 
 func (x *UpdateTabletRequest) Reset() {
 	*x = UpdateTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4716,7 +4796,7 @@ func (x *UpdateTabletRequest) String() string {
 func (*UpdateTabletRequest) ProtoMessage() {}
 
 func (x *UpdateTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4729,7 +4809,7 @@ func (x *UpdateTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTabletRequest.ProtoReflect.Descriptor instead.
 func (*UpdateTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{73}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *UpdateTabletRequest) GetAlias() string {
@@ -4762,7 +4842,7 @@ type UpdateTabletResponse struct {
 
 func (x *UpdateTabletResponse) Reset() {
 	*x = UpdateTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4774,7 +4854,7 @@ func (x *UpdateTabletResponse) String() string {
 func (*UpdateTabletResponse) ProtoMessage() {}
 
 func (x *UpdateTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4787,7 +4867,7 @@ func (x *UpdateTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTabletResponse.ProtoReflect.Descriptor instead.
 func (*UpdateTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{74}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *UpdateTabletResponse) GetTablet() *topov1.Tablet {
@@ -4809,7 +4889,7 @@ type StartTabletRequest struct {
 
 func (x *StartTabletRequest) Reset() {
 	*x = StartTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4821,7 +4901,7 @@ func (x *StartTabletRequest) String() string {
 func (*StartTabletRequest) ProtoMessage() {}
 
 func (x *StartTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4834,7 +4914,7 @@ func (x *StartTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartTabletRequest.ProtoReflect.Descriptor instead.
 func (*StartTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{75}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *StartTabletRequest) GetAlias() string {
@@ -4859,7 +4939,7 @@ type StartTabletResponse struct {
 
 func (x *StartTabletResponse) Reset() {
 	*x = StartTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4871,7 +4951,7 @@ func (x *StartTabletResponse) String() string {
 func (*StartTabletResponse) ProtoMessage() {}
 
 func (x *StartTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4884,7 +4964,7 @@ func (x *StartTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartTabletResponse.ProtoReflect.Descriptor instead.
 func (*StartTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{76}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{77}
 }
 
 type StopTabletRequest struct {
@@ -4900,7 +4980,7 @@ type StopTabletRequest struct {
 
 func (x *StopTabletRequest) Reset() {
 	*x = StopTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4912,7 +4992,7 @@ func (x *StopTabletRequest) String() string {
 func (*StopTabletRequest) ProtoMessage() {}
 
 func (x *StopTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4925,7 +5005,7 @@ func (x *StopTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopTabletRequest.ProtoReflect.Descriptor instead.
 func (*StopTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{77}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *StopTabletRequest) GetAlias() string {
@@ -4960,7 +5040,7 @@ type StopTabletResponse struct {
 
 func (x *StopTabletResponse) Reset() {
 	*x = StopTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4972,7 +5052,7 @@ func (x *StopTabletResponse) String() string {
 func (*StopTabletResponse) ProtoMessage() {}
 
 func (x *StopTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4985,7 +5065,7 @@ func (x *StopTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopTabletResponse.ProtoReflect.Descriptor instead.
 func (*StopTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{78}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *StopTabletResponse) GetKilled() bool {
@@ -5006,7 +5086,7 @@ type DeleteTabletRequest struct {
 
 func (x *DeleteTabletRequest) Reset() {
 	*x = DeleteTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5018,7 +5098,7 @@ func (x *DeleteTabletRequest) String() string {
 func (*DeleteTabletRequest) ProtoMessage() {}
 
 func (x *DeleteTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5031,7 +5111,7 @@ func (x *DeleteTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTabletRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{79}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DeleteTabletRequest) GetAlias() string {
@@ -5056,7 +5136,7 @@ type DeleteTabletResponse struct {
 
 func (x *DeleteTabletResponse) Reset() {
 	*x = DeleteTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5068,7 +5148,7 @@ func (x *DeleteTabletResponse) String() string {
 func (*DeleteTabletResponse) ProtoMessage() {}
 
 func (x *DeleteTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5081,7 +5161,7 @@ func (x *DeleteTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTabletResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{80}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{81}
 }
 
 type SetUserRequest struct {
@@ -5120,7 +5200,7 @@ type SetUserRequest struct {
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5132,7 +5212,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5145,7 +5225,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{81}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -5269,7 +5349,7 @@ type KeyspaceList struct {
 
 func (x *KeyspaceList) Reset() {
 	*x = KeyspaceList{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5281,7 +5361,7 @@ func (x *KeyspaceList) String() string {
 func (*KeyspaceList) ProtoMessage() {}
 
 func (x *KeyspaceList) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5294,7 +5374,7 @@ func (x *KeyspaceList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceList.ProtoReflect.Descriptor instead.
 func (*KeyspaceList) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{82}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *KeyspaceList) GetNames() []string {
@@ -5315,7 +5395,7 @@ type SetUserResponse struct {
 
 func (x *SetUserResponse) Reset() {
 	*x = SetUserResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5327,7 +5407,7 @@ func (x *SetUserResponse) String() string {
 func (*SetUserResponse) ProtoMessage() {}
 
 func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5340,7 +5420,7 @@ func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserResponse.ProtoReflect.Descriptor instead.
 func (*SetUserResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{83}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *SetUserResponse) GetUser() *UserInfo {
@@ -5390,7 +5470,7 @@ type UserInfo struct {
 
 func (x *UserInfo) Reset() {
 	*x = UserInfo{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5402,7 +5482,7 @@ func (x *UserInfo) String() string {
 func (*UserInfo) ProtoMessage() {}
 
 func (x *UserInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5415,7 +5495,7 @@ func (x *UserInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInfo.ProtoReflect.Descriptor instead.
 func (*UserInfo) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{84}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *UserInfo) GetName() string {
@@ -5524,7 +5604,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5536,7 +5616,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5549,7 +5629,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{85}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{86}
 }
 
 type ListUsersResponse struct {
@@ -5561,7 +5641,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5573,7 +5653,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5586,7 +5666,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{86}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ListUsersResponse) GetUsers() []*UserInfo {
@@ -5607,7 +5687,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5619,7 +5699,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5632,7 +5712,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{87}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -5658,7 +5738,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5670,7 +5750,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5683,7 +5763,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{88}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *DeleteUserResponse) GetWarnings() []string {
@@ -5706,7 +5786,7 @@ type RenameUserRequest struct {
 
 func (x *RenameUserRequest) Reset() {
 	*x = RenameUserRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5718,7 +5798,7 @@ func (x *RenameUserRequest) String() string {
 func (*RenameUserRequest) ProtoMessage() {}
 
 func (x *RenameUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5731,7 +5811,7 @@ func (x *RenameUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameUserRequest.ProtoReflect.Descriptor instead.
 func (*RenameUserRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{89}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *RenameUserRequest) GetName() string {
@@ -5771,7 +5851,7 @@ type RenameUserResponse struct {
 
 func (x *RenameUserResponse) Reset() {
 	*x = RenameUserResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5783,7 +5863,7 @@ func (x *RenameUserResponse) String() string {
 func (*RenameUserResponse) ProtoMessage() {}
 
 func (x *RenameUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5796,7 +5876,7 @@ func (x *RenameUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameUserResponse.ProtoReflect.Descriptor instead.
 func (*RenameUserResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{90}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *RenameUserResponse) GetWarnings() []string {
@@ -5822,7 +5902,7 @@ type ChangeGrantsRequest struct {
 
 func (x *ChangeGrantsRequest) Reset() {
 	*x = ChangeGrantsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5834,7 +5914,7 @@ func (x *ChangeGrantsRequest) String() string {
 func (*ChangeGrantsRequest) ProtoMessage() {}
 
 func (x *ChangeGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5847,7 +5927,7 @@ func (x *ChangeGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{91}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ChangeGrantsRequest) GetName() string {
@@ -5895,7 +5975,7 @@ type ChangeGrantsResponse struct {
 
 func (x *ChangeGrantsResponse) Reset() {
 	*x = ChangeGrantsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5907,7 +5987,7 @@ func (x *ChangeGrantsResponse) String() string {
 func (*ChangeGrantsResponse) ProtoMessage() {}
 
 func (x *ChangeGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5920,7 +6000,7 @@ func (x *ChangeGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{92}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ChangeGrantsResponse) GetUser() *UserInfo {
@@ -5947,7 +6027,7 @@ type ListConnectionsRequest struct {
 
 func (x *ListConnectionsRequest) Reset() {
 	*x = ListConnectionsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5959,7 +6039,7 @@ func (x *ListConnectionsRequest) String() string {
 func (*ListConnectionsRequest) ProtoMessage() {}
 
 func (x *ListConnectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5972,7 +6052,7 @@ func (x *ListConnectionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnectionsRequest.ProtoReflect.Descriptor instead.
 func (*ListConnectionsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{93}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ListConnectionsRequest) GetUser() string {
@@ -5992,7 +6072,7 @@ type ListConnectionsResponse struct {
 
 func (x *ListConnectionsResponse) Reset() {
 	*x = ListConnectionsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6004,7 +6084,7 @@ func (x *ListConnectionsResponse) String() string {
 func (*ListConnectionsResponse) ProtoMessage() {}
 
 func (x *ListConnectionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6017,7 +6097,7 @@ func (x *ListConnectionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnectionsResponse.ProtoReflect.Descriptor instead.
 func (*ListConnectionsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{94}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ListConnectionsResponse) GetConnections() []*topov1.ClientConnection {
@@ -6048,7 +6128,7 @@ type KillConnectionsRequest struct {
 
 func (x *KillConnectionsRequest) Reset() {
 	*x = KillConnectionsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6060,7 +6140,7 @@ func (x *KillConnectionsRequest) String() string {
 func (*KillConnectionsRequest) ProtoMessage() {}
 
 func (x *KillConnectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6073,7 +6153,7 @@ func (x *KillConnectionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillConnectionsRequest.ProtoReflect.Descriptor instead.
 func (*KillConnectionsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{95}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *KillConnectionsRequest) GetId() uint32 {
@@ -6114,7 +6194,7 @@ type KillConnectionsResponse struct {
 
 func (x *KillConnectionsResponse) Reset() {
 	*x = KillConnectionsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6126,7 +6206,7 @@ func (x *KillConnectionsResponse) String() string {
 func (*KillConnectionsResponse) ProtoMessage() {}
 
 func (x *KillConnectionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6139,7 +6219,7 @@ func (x *KillConnectionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillConnectionsResponse.ProtoReflect.Descriptor instead.
 func (*KillConnectionsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{96}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *KillConnectionsResponse) GetConnections() []*topov1.ClientConnection {
@@ -6169,7 +6249,7 @@ type ListWorkflowsRequest struct {
 
 func (x *ListWorkflowsRequest) Reset() {
 	*x = ListWorkflowsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6181,7 +6261,7 @@ func (x *ListWorkflowsRequest) String() string {
 func (*ListWorkflowsRequest) ProtoMessage() {}
 
 func (x *ListWorkflowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6194,7 +6274,7 @@ func (x *ListWorkflowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkflowsRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkflowsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{97}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ListWorkflowsRequest) GetKeyspace() string {
@@ -6227,7 +6307,7 @@ type ListWorkflowsResponse struct {
 
 func (x *ListWorkflowsResponse) Reset() {
 	*x = ListWorkflowsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6239,7 +6319,7 @@ func (x *ListWorkflowsResponse) String() string {
 func (*ListWorkflowsResponse) ProtoMessage() {}
 
 func (x *ListWorkflowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6252,7 +6332,7 @@ func (x *ListWorkflowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkflowsResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkflowsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{98}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ListWorkflowsResponse) GetWorkflows() []*workflowv1.Workflow {
@@ -6275,7 +6355,7 @@ type GetWorkflowRequest struct {
 
 func (x *GetWorkflowRequest) Reset() {
 	*x = GetWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6287,7 +6367,7 @@ func (x *GetWorkflowRequest) String() string {
 func (*GetWorkflowRequest) ProtoMessage() {}
 
 func (x *GetWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6300,7 +6380,7 @@ func (x *GetWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*GetWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{99}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *GetWorkflowRequest) GetId() string {
@@ -6333,7 +6413,7 @@ type GetWorkflowResponse struct {
 
 func (x *GetWorkflowResponse) Reset() {
 	*x = GetWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6345,7 +6425,7 @@ func (x *GetWorkflowResponse) String() string {
 func (*GetWorkflowResponse) ProtoMessage() {}
 
 func (x *GetWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6358,7 +6438,7 @@ func (x *GetWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*GetWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{100}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *GetWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -6377,7 +6457,7 @@ type PauseWorkflowRequest struct {
 
 func (x *PauseWorkflowRequest) Reset() {
 	*x = PauseWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6389,7 +6469,7 @@ func (x *PauseWorkflowRequest) String() string {
 func (*PauseWorkflowRequest) ProtoMessage() {}
 
 func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6402,7 +6482,7 @@ func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{101}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *PauseWorkflowRequest) GetId() string {
@@ -6421,7 +6501,7 @@ type PauseWorkflowResponse struct {
 
 func (x *PauseWorkflowResponse) Reset() {
 	*x = PauseWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6433,7 +6513,7 @@ func (x *PauseWorkflowResponse) String() string {
 func (*PauseWorkflowResponse) ProtoMessage() {}
 
 func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6446,7 +6526,7 @@ func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{102}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *PauseWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -6465,7 +6545,7 @@ type ResumeWorkflowRequest struct {
 
 func (x *ResumeWorkflowRequest) Reset() {
 	*x = ResumeWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6477,7 +6557,7 @@ func (x *ResumeWorkflowRequest) String() string {
 func (*ResumeWorkflowRequest) ProtoMessage() {}
 
 func (x *ResumeWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6490,7 +6570,7 @@ func (x *ResumeWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*ResumeWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{103}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ResumeWorkflowRequest) GetId() string {
@@ -6509,7 +6589,7 @@ type ResumeWorkflowResponse struct {
 
 func (x *ResumeWorkflowResponse) Reset() {
 	*x = ResumeWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[104]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6521,7 +6601,7 @@ func (x *ResumeWorkflowResponse) String() string {
 func (*ResumeWorkflowResponse) ProtoMessage() {}
 
 func (x *ResumeWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[104]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6534,7 +6614,7 @@ func (x *ResumeWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*ResumeWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{104}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ResumeWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -6555,7 +6635,7 @@ type CancelWorkflowRequest struct {
 
 func (x *CancelWorkflowRequest) Reset() {
 	*x = CancelWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[105]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6567,7 +6647,7 @@ func (x *CancelWorkflowRequest) String() string {
 func (*CancelWorkflowRequest) ProtoMessage() {}
 
 func (x *CancelWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[105]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6580,7 +6660,7 @@ func (x *CancelWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*CancelWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{105}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *CancelWorkflowRequest) GetId() string {
@@ -6606,7 +6686,7 @@ type CancelWorkflowResponse struct {
 
 func (x *CancelWorkflowResponse) Reset() {
 	*x = CancelWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[106]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6618,7 +6698,7 @@ func (x *CancelWorkflowResponse) String() string {
 func (*CancelWorkflowResponse) ProtoMessage() {}
 
 func (x *CancelWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[106]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6631,7 +6711,7 @@ func (x *CancelWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*CancelWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{106}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *CancelWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -6661,7 +6741,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[107]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6673,7 +6753,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[107]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6686,7 +6766,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{107}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Upgrade) GetNewest() string {
@@ -6741,7 +6821,7 @@ type UpgradeComponent struct {
 
 func (x *UpgradeComponent) Reset() {
 	*x = UpgradeComponent{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[108]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6753,7 +6833,7 @@ func (x *UpgradeComponent) String() string {
 func (*UpgradeComponent) ProtoMessage() {}
 
 func (x *UpgradeComponent) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[108]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6766,7 +6846,7 @@ func (x *UpgradeComponent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeComponent.ProtoReflect.Descriptor instead.
 func (*UpgradeComponent) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{108}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *UpgradeComponent) GetKind() string {
@@ -6806,7 +6886,7 @@ type Capabilities struct {
 
 func (x *Capabilities) Reset() {
 	*x = Capabilities{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[109]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6818,7 +6898,7 @@ func (x *Capabilities) String() string {
 func (*Capabilities) ProtoMessage() {}
 
 func (x *Capabilities) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[109]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6831,7 +6911,7 @@ func (x *Capabilities) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Capabilities.ProtoReflect.Descriptor instead.
 func (*Capabilities) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{109}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *Capabilities) GetNames() []string {
@@ -6854,7 +6934,7 @@ type UpgradeStep struct {
 
 func (x *UpgradeStep) Reset() {
 	*x = UpgradeStep{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[110]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6866,7 +6946,7 @@ func (x *UpgradeStep) String() string {
 func (*UpgradeStep) ProtoMessage() {}
 
 func (x *UpgradeStep) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[110]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6879,7 +6959,7 @@ func (x *UpgradeStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeStep.ProtoReflect.Descriptor instead.
 func (*UpgradeStep) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{110}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *UpgradeStep) GetKind() string {
@@ -6916,7 +6996,7 @@ type IncompleteAnalysis struct {
 
 func (x *IncompleteAnalysis) Reset() {
 	*x = IncompleteAnalysis{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[111]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6928,7 +7008,7 @@ func (x *IncompleteAnalysis) String() string {
 func (*IncompleteAnalysis) ProtoMessage() {}
 
 func (x *IncompleteAnalysis) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[111]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6941,7 +7021,7 @@ func (x *IncompleteAnalysis) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IncompleteAnalysis.ProtoReflect.Descriptor instead.
 func (*IncompleteAnalysis) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{111}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *IncompleteAnalysis) GetCode() string {
@@ -6980,7 +7060,7 @@ type CloneTabletRequest struct {
 
 func (x *CloneTabletRequest) Reset() {
 	*x = CloneTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[112]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6992,7 +7072,7 @@ func (x *CloneTabletRequest) String() string {
 func (*CloneTabletRequest) ProtoMessage() {}
 
 func (x *CloneTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[112]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7005,7 +7085,7 @@ func (x *CloneTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneTabletRequest.ProtoReflect.Descriptor instead.
 func (*CloneTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{112}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *CloneTabletRequest) GetAlias() string {
@@ -7045,7 +7125,7 @@ type CloneTabletResponse struct {
 
 func (x *CloneTabletResponse) Reset() {
 	*x = CloneTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[113]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7057,7 +7137,7 @@ func (x *CloneTabletResponse) String() string {
 func (*CloneTabletResponse) ProtoMessage() {}
 
 func (x *CloneTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[113]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7070,7 +7150,7 @@ func (x *CloneTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneTabletResponse.ProtoReflect.Descriptor instead.
 func (*CloneTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{113}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *CloneTabletResponse) GetWorkflow() *workflowv1.Workflow {
@@ -7089,7 +7169,7 @@ type ListErrantRequest struct {
 
 func (x *ListErrantRequest) Reset() {
 	*x = ListErrantRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[114]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7101,7 +7181,7 @@ func (x *ListErrantRequest) String() string {
 func (*ListErrantRequest) ProtoMessage() {}
 
 func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[114]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7114,7 +7194,7 @@ func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantRequest.ProtoReflect.Descriptor instead.
 func (*ListErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{114}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ListErrantRequest) GetAlias() string {
@@ -7133,7 +7213,7 @@ type ListErrantResponse struct {
 
 func (x *ListErrantResponse) Reset() {
 	*x = ListErrantResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[115]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7145,7 +7225,7 @@ func (x *ListErrantResponse) String() string {
 func (*ListErrantResponse) ProtoMessage() {}
 
 func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[115]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7158,7 +7238,7 @@ func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantResponse.ProtoReflect.Descriptor instead.
 func (*ListErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{115}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ListErrantResponse) GetFiles() []*tabletv1.ErrantFile {
@@ -7180,7 +7260,7 @@ type ReadErrantRequest struct {
 
 func (x *ReadErrantRequest) Reset() {
 	*x = ReadErrantRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[116]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7192,7 +7272,7 @@ func (x *ReadErrantRequest) String() string {
 func (*ReadErrantRequest) ProtoMessage() {}
 
 func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[116]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7205,7 +7285,7 @@ func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantRequest.ProtoReflect.Descriptor instead.
 func (*ReadErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{116}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ReadErrantRequest) GetAlias() string {
@@ -7239,7 +7319,7 @@ type ReadErrantResponse struct {
 
 func (x *ReadErrantResponse) Reset() {
 	*x = ReadErrantResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[117]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7251,7 +7331,7 @@ func (x *ReadErrantResponse) String() string {
 func (*ReadErrantResponse) ProtoMessage() {}
 
 func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[117]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7264,7 +7344,7 @@ func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantResponse.ProtoReflect.Descriptor instead.
 func (*ReadErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{117}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *ReadErrantResponse) GetData() []byte {
@@ -7280,7 +7360,7 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\n" +
 	" pelorus/control/v1/control.proto\x12\x12pelorus.control.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1fpelorus/control/v1/binlog.proto\x1a\x1epelorus/control/v1/query.proto\x1a\x1cpelorus/error/v1/error.proto\x1a\x1apelorus/spec/v1/spec.proto\x1a\x1epelorus/tablet/v1/tablet.proto\x1a\x1apelorus/topo/v1/topo.proto\x1a\"pelorus/workflow/v1/workflow.proto\".\n" +
 	"\x10GetStatusRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\xb4\x04\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\x83\x05\n" +
 	"\x11GetStatusResponse\x12'\n" +
 	"\x0fcontrol_version\x18\x01 \x01(\tR\x0econtrolVersion\x125\n" +
 	"\btaken_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\atakenAt\x12@\n" +
@@ -7292,7 +7372,14 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\bgateways\x18\x14 \x03(\v2!.pelorus.control.v1.GatewayStatusR\bgateways\x12)\n" +
 	"\x10gateways_unknown\x18\x15 \x01(\tR\x0fgatewaysUnknown\x12+\n" +
 	"\x04spec\x18\x16 \x01(\v2\x17.pelorus.spec.v1.StatusR\x04spec\x12C\n" +
-	"\boverload\x18\x17 \x01(\v2'.pelorus.control.v1.GetOverloadResponseR\boverload\"\xc3\x01\n" +
+	"\boverload\x18\x17 \x01(\v2'.pelorus.control.v1.GetOverloadResponseR\boverload\x12M\n" +
+	"\x10stopped_gateways\x18\x18 \x03(\v2\".pelorus.control.v1.StoppedGatewayR\x0fstoppedGateways\"\x90\x01\n" +
+	"\x0eStoppedGateway\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\arelease\x18\x02 \x01(\tR\arelease\x12\x12\n" +
+	"\x04cell\x18\x03 \x01(\tR\x04cell\x12<\n" +
+	"\fshut_down_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"shutDownAt\"\xc3\x01\n" +
 	"\rGatewayStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\arelease\x18\x02 \x01(\tR\arelease\x12\x12\n" +
@@ -7854,346 +7941,349 @@ func file_pelorus_control_v1_control_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_control_v1_control_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_pelorus_control_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 119)
+var file_pelorus_control_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 120)
 var file_pelorus_control_v1_control_proto_goTypes = []any{
 	(Health)(0),                        // 0: pelorus.control.v1.Health
 	(Severity)(0),                      // 1: pelorus.control.v1.Severity
 	(*GetStatusRequest)(nil),           // 2: pelorus.control.v1.GetStatusRequest
 	(*GetStatusResponse)(nil),          // 3: pelorus.control.v1.GetStatusResponse
-	(*GatewayStatus)(nil),              // 4: pelorus.control.v1.GatewayStatus
-	(*KeyspaceStatus)(nil),             // 5: pelorus.control.v1.KeyspaceStatus
-	(*ShardStatus)(nil),                // 6: pelorus.control.v1.ShardStatus
-	(*TabletStatus)(nil),               // 7: pelorus.control.v1.TabletStatus
-	(*RunDoctorRequest)(nil),           // 8: pelorus.control.v1.RunDoctorRequest
-	(*RunDoctorResponse)(nil),          // 9: pelorus.control.v1.RunDoctorResponse
-	(*Finding)(nil),                    // 10: pelorus.control.v1.Finding
-	(*GetVersionRequest)(nil),          // 11: pelorus.control.v1.GetVersionRequest
-	(*GetVersionResponse)(nil),         // 12: pelorus.control.v1.GetVersionResponse
-	(*ComponentVersion)(nil),           // 13: pelorus.control.v1.ComponentVersion
-	(*GetRoutingRulesRequest)(nil),     // 14: pelorus.control.v1.GetRoutingRulesRequest
-	(*GetRoutingRulesResponse)(nil),    // 15: pelorus.control.v1.GetRoutingRulesResponse
-	(*ApplyRoutingRulesRequest)(nil),   // 16: pelorus.control.v1.ApplyRoutingRulesRequest
-	(*ApplyRoutingRulesResponse)(nil),  // 17: pelorus.control.v1.ApplyRoutingRulesResponse
-	(*CreateKeyspaceRequest)(nil),      // 18: pelorus.control.v1.CreateKeyspaceRequest
-	(*CreateKeyspaceResponse)(nil),     // 19: pelorus.control.v1.CreateKeyspaceResponse
-	(*ListKeyspacesRequest)(nil),       // 20: pelorus.control.v1.ListKeyspacesRequest
-	(*ListKeyspacesResponse)(nil),      // 21: pelorus.control.v1.ListKeyspacesResponse
-	(*GetKeyspaceRequest)(nil),         // 22: pelorus.control.v1.GetKeyspaceRequest
-	(*GetKeyspaceResponse)(nil),        // 23: pelorus.control.v1.GetKeyspaceResponse
-	(*UpdateKeyspaceRequest)(nil),      // 24: pelorus.control.v1.UpdateKeyspaceRequest
-	(*UpdateKeyspaceResponse)(nil),     // 25: pelorus.control.v1.UpdateKeyspaceResponse
-	(*DeleteKeyspaceRequest)(nil),      // 26: pelorus.control.v1.DeleteKeyspaceRequest
-	(*DeleteKeyspaceResponse)(nil),     // 27: pelorus.control.v1.DeleteKeyspaceResponse
-	(*GetVSchemaRequest)(nil),          // 28: pelorus.control.v1.GetVSchemaRequest
-	(*GetVSchemaResponse)(nil),         // 29: pelorus.control.v1.GetVSchemaResponse
-	(*ApplyVSchemaRequest)(nil),        // 30: pelorus.control.v1.ApplyVSchemaRequest
-	(*ApplyVSchemaResponse)(nil),       // 31: pelorus.control.v1.ApplyVSchemaResponse
-	(*GetSchemaRequest)(nil),           // 32: pelorus.control.v1.GetSchemaRequest
-	(*GetSchemaResponse)(nil),          // 33: pelorus.control.v1.GetSchemaResponse
-	(*ApplySchemaRequest)(nil),         // 34: pelorus.control.v1.ApplySchemaRequest
-	(*ApplySchemaResponse)(nil),        // 35: pelorus.control.v1.ApplySchemaResponse
-	(*ShardSchemaResult)(nil),          // 36: pelorus.control.v1.ShardSchemaResult
-	(*CreateShardRequest)(nil),         // 37: pelorus.control.v1.CreateShardRequest
-	(*CreateShardResponse)(nil),        // 38: pelorus.control.v1.CreateShardResponse
-	(*ListShardsRequest)(nil),          // 39: pelorus.control.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),         // 40: pelorus.control.v1.ListShardsResponse
-	(*GetShardRequest)(nil),            // 41: pelorus.control.v1.GetShardRequest
-	(*GetShardResponse)(nil),           // 42: pelorus.control.v1.GetShardResponse
-	(*UpdateShardRequest)(nil),         // 43: pelorus.control.v1.UpdateShardRequest
-	(*UpdateShardResponse)(nil),        // 44: pelorus.control.v1.UpdateShardResponse
-	(*DeleteShardRequest)(nil),         // 45: pelorus.control.v1.DeleteShardRequest
-	(*DeleteShardResponse)(nil),        // 46: pelorus.control.v1.DeleteShardResponse
-	(*Step)(nil),                       // 47: pelorus.control.v1.Step
-	(*InitShardRequest)(nil),           // 48: pelorus.control.v1.InitShardRequest
-	(*InitShardResponse)(nil),          // 49: pelorus.control.v1.InitShardResponse
-	(*VerifyRequest)(nil),              // 50: pelorus.control.v1.VerifyRequest
-	(*VerifyResponse)(nil),             // 51: pelorus.control.v1.VerifyResponse
-	(*ListIndexesRequest)(nil),         // 52: pelorus.control.v1.ListIndexesRequest
-	(*ListIndexesResponse)(nil),        // 53: pelorus.control.v1.ListIndexesResponse
-	(*GlobalIndex)(nil),                // 54: pelorus.control.v1.GlobalIndex
-	(*RebuildIndexesRequest)(nil),      // 55: pelorus.control.v1.RebuildIndexesRequest
-	(*RebuildIndexesResponse)(nil),     // 56: pelorus.control.v1.RebuildIndexesResponse
-	(*ReparentPlannedRequest)(nil),     // 57: pelorus.control.v1.ReparentPlannedRequest
-	(*ReparentPlannedResponse)(nil),    // 58: pelorus.control.v1.ReparentPlannedResponse
-	(*ReparentEmergencyRequest)(nil),   // 59: pelorus.control.v1.ReparentEmergencyRequest
-	(*ReparentEmergencyResponse)(nil),  // 60: pelorus.control.v1.ReparentEmergencyResponse
-	(*ListTransactionsRequest)(nil),    // 61: pelorus.control.v1.ListTransactionsRequest
-	(*ListTransactionsResponse)(nil),   // 62: pelorus.control.v1.ListTransactionsResponse
-	(*RetryTransactionRequest)(nil),    // 63: pelorus.control.v1.RetryTransactionRequest
-	(*RetryTransactionResponse)(nil),   // 64: pelorus.control.v1.RetryTransactionResponse
-	(*DiscardTransactionRequest)(nil),  // 65: pelorus.control.v1.DiscardTransactionRequest
-	(*DiscardTransactionResponse)(nil), // 66: pelorus.control.v1.DiscardTransactionResponse
-	(*ListTabletsRequest)(nil),         // 67: pelorus.control.v1.ListTabletsRequest
-	(*ListTabletsResponse)(nil),        // 68: pelorus.control.v1.ListTabletsResponse
-	(*GetTabletRequest)(nil),           // 69: pelorus.control.v1.GetTabletRequest
-	(*GetTabletResponse)(nil),          // 70: pelorus.control.v1.GetTabletResponse
-	(*GetTabletStatusRequest)(nil),     // 71: pelorus.control.v1.GetTabletStatusRequest
-	(*GetTabletStatusResponse)(nil),    // 72: pelorus.control.v1.GetTabletStatusResponse
-	(*SetTabletTypeRequest)(nil),       // 73: pelorus.control.v1.SetTabletTypeRequest
-	(*SetTabletTypeResponse)(nil),      // 74: pelorus.control.v1.SetTabletTypeResponse
-	(*UpdateTabletRequest)(nil),        // 75: pelorus.control.v1.UpdateTabletRequest
-	(*UpdateTabletResponse)(nil),       // 76: pelorus.control.v1.UpdateTabletResponse
-	(*StartTabletRequest)(nil),         // 77: pelorus.control.v1.StartTabletRequest
-	(*StartTabletResponse)(nil),        // 78: pelorus.control.v1.StartTabletResponse
-	(*StopTabletRequest)(nil),          // 79: pelorus.control.v1.StopTabletRequest
-	(*StopTabletResponse)(nil),         // 80: pelorus.control.v1.StopTabletResponse
-	(*DeleteTabletRequest)(nil),        // 81: pelorus.control.v1.DeleteTabletRequest
-	(*DeleteTabletResponse)(nil),       // 82: pelorus.control.v1.DeleteTabletResponse
-	(*SetUserRequest)(nil),             // 83: pelorus.control.v1.SetUserRequest
-	(*KeyspaceList)(nil),               // 84: pelorus.control.v1.KeyspaceList
-	(*SetUserResponse)(nil),            // 85: pelorus.control.v1.SetUserResponse
-	(*UserInfo)(nil),                   // 86: pelorus.control.v1.UserInfo
-	(*ListUsersRequest)(nil),           // 87: pelorus.control.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),          // 88: pelorus.control.v1.ListUsersResponse
-	(*DeleteUserRequest)(nil),          // 89: pelorus.control.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),         // 90: pelorus.control.v1.DeleteUserResponse
-	(*RenameUserRequest)(nil),          // 91: pelorus.control.v1.RenameUserRequest
-	(*RenameUserResponse)(nil),         // 92: pelorus.control.v1.RenameUserResponse
-	(*ChangeGrantsRequest)(nil),        // 93: pelorus.control.v1.ChangeGrantsRequest
-	(*ChangeGrantsResponse)(nil),       // 94: pelorus.control.v1.ChangeGrantsResponse
-	(*ListConnectionsRequest)(nil),     // 95: pelorus.control.v1.ListConnectionsRequest
-	(*ListConnectionsResponse)(nil),    // 96: pelorus.control.v1.ListConnectionsResponse
-	(*KillConnectionsRequest)(nil),     // 97: pelorus.control.v1.KillConnectionsRequest
-	(*KillConnectionsResponse)(nil),    // 98: pelorus.control.v1.KillConnectionsResponse
-	(*ListWorkflowsRequest)(nil),       // 99: pelorus.control.v1.ListWorkflowsRequest
-	(*ListWorkflowsResponse)(nil),      // 100: pelorus.control.v1.ListWorkflowsResponse
-	(*GetWorkflowRequest)(nil),         // 101: pelorus.control.v1.GetWorkflowRequest
-	(*GetWorkflowResponse)(nil),        // 102: pelorus.control.v1.GetWorkflowResponse
-	(*PauseWorkflowRequest)(nil),       // 103: pelorus.control.v1.PauseWorkflowRequest
-	(*PauseWorkflowResponse)(nil),      // 104: pelorus.control.v1.PauseWorkflowResponse
-	(*ResumeWorkflowRequest)(nil),      // 105: pelorus.control.v1.ResumeWorkflowRequest
-	(*ResumeWorkflowResponse)(nil),     // 106: pelorus.control.v1.ResumeWorkflowResponse
-	(*CancelWorkflowRequest)(nil),      // 107: pelorus.control.v1.CancelWorkflowRequest
-	(*CancelWorkflowResponse)(nil),     // 108: pelorus.control.v1.CancelWorkflowResponse
-	(*Upgrade)(nil),                    // 109: pelorus.control.v1.Upgrade
-	(*UpgradeComponent)(nil),           // 110: pelorus.control.v1.UpgradeComponent
-	(*Capabilities)(nil),               // 111: pelorus.control.v1.Capabilities
-	(*UpgradeStep)(nil),                // 112: pelorus.control.v1.UpgradeStep
-	(*IncompleteAnalysis)(nil),         // 113: pelorus.control.v1.IncompleteAnalysis
-	(*CloneTabletRequest)(nil),         // 114: pelorus.control.v1.CloneTabletRequest
-	(*CloneTabletResponse)(nil),        // 115: pelorus.control.v1.CloneTabletResponse
-	(*ListErrantRequest)(nil),          // 116: pelorus.control.v1.ListErrantRequest
-	(*ListErrantResponse)(nil),         // 117: pelorus.control.v1.ListErrantResponse
-	(*ReadErrantRequest)(nil),          // 118: pelorus.control.v1.ReadErrantRequest
-	(*ReadErrantResponse)(nil),         // 119: pelorus.control.v1.ReadErrantResponse
-	nil,                                // 120: pelorus.control.v1.ListKeyspacesResponse.DatabasesEntry
-	(*timestamppb.Timestamp)(nil),      // 121: google.protobuf.Timestamp
-	(*workflowv1.Workflow)(nil),        // 122: pelorus.workflow.v1.Workflow
-	(*specv1.Status)(nil),              // 123: pelorus.spec.v1.Status
-	(*GetOverloadResponse)(nil),        // 124: pelorus.control.v1.GetOverloadResponse
-	(*topov1.Keyspace)(nil),            // 125: pelorus.topo.v1.Keyspace
-	(*BinlogStatus)(nil),               // 126: pelorus.control.v1.BinlogStatus
-	(*topov1.Shard)(nil),               // 127: pelorus.topo.v1.Shard
-	(*topov1.Tablet)(nil),              // 128: pelorus.topo.v1.Tablet
-	(*tabletv1.FullStatus)(nil),        // 129: pelorus.tablet.v1.FullStatus
-	(topov1.Durability)(0),             // 130: pelorus.topo.v1.Durability
-	(*durationpb.Duration)(nil),        // 131: google.protobuf.Duration
-	(*topov1.NameList)(nil),            // 132: pelorus.topo.v1.NameList
-	(*tabletv1.TableSchema)(nil),       // 133: pelorus.tablet.v1.TableSchema
-	(*errorv1.Error)(nil),              // 134: pelorus.error.v1.Error
-	(*tabletv1.Transaction)(nil),       // 135: pelorus.tablet.v1.Transaction
-	(topov1.TabletType)(0),             // 136: pelorus.topo.v1.TabletType
-	(topov1.Promotion)(0),              // 137: pelorus.topo.v1.Promotion
-	(*topov1.ClientConnection)(nil),    // 138: pelorus.topo.v1.ClientConnection
-	(*tabletv1.ErrantFile)(nil),        // 139: pelorus.tablet.v1.ErrantFile
+	(*StoppedGateway)(nil),             // 4: pelorus.control.v1.StoppedGateway
+	(*GatewayStatus)(nil),              // 5: pelorus.control.v1.GatewayStatus
+	(*KeyspaceStatus)(nil),             // 6: pelorus.control.v1.KeyspaceStatus
+	(*ShardStatus)(nil),                // 7: pelorus.control.v1.ShardStatus
+	(*TabletStatus)(nil),               // 8: pelorus.control.v1.TabletStatus
+	(*RunDoctorRequest)(nil),           // 9: pelorus.control.v1.RunDoctorRequest
+	(*RunDoctorResponse)(nil),          // 10: pelorus.control.v1.RunDoctorResponse
+	(*Finding)(nil),                    // 11: pelorus.control.v1.Finding
+	(*GetVersionRequest)(nil),          // 12: pelorus.control.v1.GetVersionRequest
+	(*GetVersionResponse)(nil),         // 13: pelorus.control.v1.GetVersionResponse
+	(*ComponentVersion)(nil),           // 14: pelorus.control.v1.ComponentVersion
+	(*GetRoutingRulesRequest)(nil),     // 15: pelorus.control.v1.GetRoutingRulesRequest
+	(*GetRoutingRulesResponse)(nil),    // 16: pelorus.control.v1.GetRoutingRulesResponse
+	(*ApplyRoutingRulesRequest)(nil),   // 17: pelorus.control.v1.ApplyRoutingRulesRequest
+	(*ApplyRoutingRulesResponse)(nil),  // 18: pelorus.control.v1.ApplyRoutingRulesResponse
+	(*CreateKeyspaceRequest)(nil),      // 19: pelorus.control.v1.CreateKeyspaceRequest
+	(*CreateKeyspaceResponse)(nil),     // 20: pelorus.control.v1.CreateKeyspaceResponse
+	(*ListKeyspacesRequest)(nil),       // 21: pelorus.control.v1.ListKeyspacesRequest
+	(*ListKeyspacesResponse)(nil),      // 22: pelorus.control.v1.ListKeyspacesResponse
+	(*GetKeyspaceRequest)(nil),         // 23: pelorus.control.v1.GetKeyspaceRequest
+	(*GetKeyspaceResponse)(nil),        // 24: pelorus.control.v1.GetKeyspaceResponse
+	(*UpdateKeyspaceRequest)(nil),      // 25: pelorus.control.v1.UpdateKeyspaceRequest
+	(*UpdateKeyspaceResponse)(nil),     // 26: pelorus.control.v1.UpdateKeyspaceResponse
+	(*DeleteKeyspaceRequest)(nil),      // 27: pelorus.control.v1.DeleteKeyspaceRequest
+	(*DeleteKeyspaceResponse)(nil),     // 28: pelorus.control.v1.DeleteKeyspaceResponse
+	(*GetVSchemaRequest)(nil),          // 29: pelorus.control.v1.GetVSchemaRequest
+	(*GetVSchemaResponse)(nil),         // 30: pelorus.control.v1.GetVSchemaResponse
+	(*ApplyVSchemaRequest)(nil),        // 31: pelorus.control.v1.ApplyVSchemaRequest
+	(*ApplyVSchemaResponse)(nil),       // 32: pelorus.control.v1.ApplyVSchemaResponse
+	(*GetSchemaRequest)(nil),           // 33: pelorus.control.v1.GetSchemaRequest
+	(*GetSchemaResponse)(nil),          // 34: pelorus.control.v1.GetSchemaResponse
+	(*ApplySchemaRequest)(nil),         // 35: pelorus.control.v1.ApplySchemaRequest
+	(*ApplySchemaResponse)(nil),        // 36: pelorus.control.v1.ApplySchemaResponse
+	(*ShardSchemaResult)(nil),          // 37: pelorus.control.v1.ShardSchemaResult
+	(*CreateShardRequest)(nil),         // 38: pelorus.control.v1.CreateShardRequest
+	(*CreateShardResponse)(nil),        // 39: pelorus.control.v1.CreateShardResponse
+	(*ListShardsRequest)(nil),          // 40: pelorus.control.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),         // 41: pelorus.control.v1.ListShardsResponse
+	(*GetShardRequest)(nil),            // 42: pelorus.control.v1.GetShardRequest
+	(*GetShardResponse)(nil),           // 43: pelorus.control.v1.GetShardResponse
+	(*UpdateShardRequest)(nil),         // 44: pelorus.control.v1.UpdateShardRequest
+	(*UpdateShardResponse)(nil),        // 45: pelorus.control.v1.UpdateShardResponse
+	(*DeleteShardRequest)(nil),         // 46: pelorus.control.v1.DeleteShardRequest
+	(*DeleteShardResponse)(nil),        // 47: pelorus.control.v1.DeleteShardResponse
+	(*Step)(nil),                       // 48: pelorus.control.v1.Step
+	(*InitShardRequest)(nil),           // 49: pelorus.control.v1.InitShardRequest
+	(*InitShardResponse)(nil),          // 50: pelorus.control.v1.InitShardResponse
+	(*VerifyRequest)(nil),              // 51: pelorus.control.v1.VerifyRequest
+	(*VerifyResponse)(nil),             // 52: pelorus.control.v1.VerifyResponse
+	(*ListIndexesRequest)(nil),         // 53: pelorus.control.v1.ListIndexesRequest
+	(*ListIndexesResponse)(nil),        // 54: pelorus.control.v1.ListIndexesResponse
+	(*GlobalIndex)(nil),                // 55: pelorus.control.v1.GlobalIndex
+	(*RebuildIndexesRequest)(nil),      // 56: pelorus.control.v1.RebuildIndexesRequest
+	(*RebuildIndexesResponse)(nil),     // 57: pelorus.control.v1.RebuildIndexesResponse
+	(*ReparentPlannedRequest)(nil),     // 58: pelorus.control.v1.ReparentPlannedRequest
+	(*ReparentPlannedResponse)(nil),    // 59: pelorus.control.v1.ReparentPlannedResponse
+	(*ReparentEmergencyRequest)(nil),   // 60: pelorus.control.v1.ReparentEmergencyRequest
+	(*ReparentEmergencyResponse)(nil),  // 61: pelorus.control.v1.ReparentEmergencyResponse
+	(*ListTransactionsRequest)(nil),    // 62: pelorus.control.v1.ListTransactionsRequest
+	(*ListTransactionsResponse)(nil),   // 63: pelorus.control.v1.ListTransactionsResponse
+	(*RetryTransactionRequest)(nil),    // 64: pelorus.control.v1.RetryTransactionRequest
+	(*RetryTransactionResponse)(nil),   // 65: pelorus.control.v1.RetryTransactionResponse
+	(*DiscardTransactionRequest)(nil),  // 66: pelorus.control.v1.DiscardTransactionRequest
+	(*DiscardTransactionResponse)(nil), // 67: pelorus.control.v1.DiscardTransactionResponse
+	(*ListTabletsRequest)(nil),         // 68: pelorus.control.v1.ListTabletsRequest
+	(*ListTabletsResponse)(nil),        // 69: pelorus.control.v1.ListTabletsResponse
+	(*GetTabletRequest)(nil),           // 70: pelorus.control.v1.GetTabletRequest
+	(*GetTabletResponse)(nil),          // 71: pelorus.control.v1.GetTabletResponse
+	(*GetTabletStatusRequest)(nil),     // 72: pelorus.control.v1.GetTabletStatusRequest
+	(*GetTabletStatusResponse)(nil),    // 73: pelorus.control.v1.GetTabletStatusResponse
+	(*SetTabletTypeRequest)(nil),       // 74: pelorus.control.v1.SetTabletTypeRequest
+	(*SetTabletTypeResponse)(nil),      // 75: pelorus.control.v1.SetTabletTypeResponse
+	(*UpdateTabletRequest)(nil),        // 76: pelorus.control.v1.UpdateTabletRequest
+	(*UpdateTabletResponse)(nil),       // 77: pelorus.control.v1.UpdateTabletResponse
+	(*StartTabletRequest)(nil),         // 78: pelorus.control.v1.StartTabletRequest
+	(*StartTabletResponse)(nil),        // 79: pelorus.control.v1.StartTabletResponse
+	(*StopTabletRequest)(nil),          // 80: pelorus.control.v1.StopTabletRequest
+	(*StopTabletResponse)(nil),         // 81: pelorus.control.v1.StopTabletResponse
+	(*DeleteTabletRequest)(nil),        // 82: pelorus.control.v1.DeleteTabletRequest
+	(*DeleteTabletResponse)(nil),       // 83: pelorus.control.v1.DeleteTabletResponse
+	(*SetUserRequest)(nil),             // 84: pelorus.control.v1.SetUserRequest
+	(*KeyspaceList)(nil),               // 85: pelorus.control.v1.KeyspaceList
+	(*SetUserResponse)(nil),            // 86: pelorus.control.v1.SetUserResponse
+	(*UserInfo)(nil),                   // 87: pelorus.control.v1.UserInfo
+	(*ListUsersRequest)(nil),           // 88: pelorus.control.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),          // 89: pelorus.control.v1.ListUsersResponse
+	(*DeleteUserRequest)(nil),          // 90: pelorus.control.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),         // 91: pelorus.control.v1.DeleteUserResponse
+	(*RenameUserRequest)(nil),          // 92: pelorus.control.v1.RenameUserRequest
+	(*RenameUserResponse)(nil),         // 93: pelorus.control.v1.RenameUserResponse
+	(*ChangeGrantsRequest)(nil),        // 94: pelorus.control.v1.ChangeGrantsRequest
+	(*ChangeGrantsResponse)(nil),       // 95: pelorus.control.v1.ChangeGrantsResponse
+	(*ListConnectionsRequest)(nil),     // 96: pelorus.control.v1.ListConnectionsRequest
+	(*ListConnectionsResponse)(nil),    // 97: pelorus.control.v1.ListConnectionsResponse
+	(*KillConnectionsRequest)(nil),     // 98: pelorus.control.v1.KillConnectionsRequest
+	(*KillConnectionsResponse)(nil),    // 99: pelorus.control.v1.KillConnectionsResponse
+	(*ListWorkflowsRequest)(nil),       // 100: pelorus.control.v1.ListWorkflowsRequest
+	(*ListWorkflowsResponse)(nil),      // 101: pelorus.control.v1.ListWorkflowsResponse
+	(*GetWorkflowRequest)(nil),         // 102: pelorus.control.v1.GetWorkflowRequest
+	(*GetWorkflowResponse)(nil),        // 103: pelorus.control.v1.GetWorkflowResponse
+	(*PauseWorkflowRequest)(nil),       // 104: pelorus.control.v1.PauseWorkflowRequest
+	(*PauseWorkflowResponse)(nil),      // 105: pelorus.control.v1.PauseWorkflowResponse
+	(*ResumeWorkflowRequest)(nil),      // 106: pelorus.control.v1.ResumeWorkflowRequest
+	(*ResumeWorkflowResponse)(nil),     // 107: pelorus.control.v1.ResumeWorkflowResponse
+	(*CancelWorkflowRequest)(nil),      // 108: pelorus.control.v1.CancelWorkflowRequest
+	(*CancelWorkflowResponse)(nil),     // 109: pelorus.control.v1.CancelWorkflowResponse
+	(*Upgrade)(nil),                    // 110: pelorus.control.v1.Upgrade
+	(*UpgradeComponent)(nil),           // 111: pelorus.control.v1.UpgradeComponent
+	(*Capabilities)(nil),               // 112: pelorus.control.v1.Capabilities
+	(*UpgradeStep)(nil),                // 113: pelorus.control.v1.UpgradeStep
+	(*IncompleteAnalysis)(nil),         // 114: pelorus.control.v1.IncompleteAnalysis
+	(*CloneTabletRequest)(nil),         // 115: pelorus.control.v1.CloneTabletRequest
+	(*CloneTabletResponse)(nil),        // 116: pelorus.control.v1.CloneTabletResponse
+	(*ListErrantRequest)(nil),          // 117: pelorus.control.v1.ListErrantRequest
+	(*ListErrantResponse)(nil),         // 118: pelorus.control.v1.ListErrantResponse
+	(*ReadErrantRequest)(nil),          // 119: pelorus.control.v1.ReadErrantRequest
+	(*ReadErrantResponse)(nil),         // 120: pelorus.control.v1.ReadErrantResponse
+	nil,                                // 121: pelorus.control.v1.ListKeyspacesResponse.DatabasesEntry
+	(*timestamppb.Timestamp)(nil),      // 122: google.protobuf.Timestamp
+	(*workflowv1.Workflow)(nil),        // 123: pelorus.workflow.v1.Workflow
+	(*specv1.Status)(nil),              // 124: pelorus.spec.v1.Status
+	(*GetOverloadResponse)(nil),        // 125: pelorus.control.v1.GetOverloadResponse
+	(*topov1.Keyspace)(nil),            // 126: pelorus.topo.v1.Keyspace
+	(*BinlogStatus)(nil),               // 127: pelorus.control.v1.BinlogStatus
+	(*topov1.Shard)(nil),               // 128: pelorus.topo.v1.Shard
+	(*topov1.Tablet)(nil),              // 129: pelorus.topo.v1.Tablet
+	(*tabletv1.FullStatus)(nil),        // 130: pelorus.tablet.v1.FullStatus
+	(topov1.Durability)(0),             // 131: pelorus.topo.v1.Durability
+	(*durationpb.Duration)(nil),        // 132: google.protobuf.Duration
+	(*topov1.NameList)(nil),            // 133: pelorus.topo.v1.NameList
+	(*tabletv1.TableSchema)(nil),       // 134: pelorus.tablet.v1.TableSchema
+	(*errorv1.Error)(nil),              // 135: pelorus.error.v1.Error
+	(*tabletv1.Transaction)(nil),       // 136: pelorus.tablet.v1.Transaction
+	(topov1.TabletType)(0),             // 137: pelorus.topo.v1.TabletType
+	(topov1.Promotion)(0),              // 138: pelorus.topo.v1.Promotion
+	(*topov1.ClientConnection)(nil),    // 139: pelorus.topo.v1.ClientConnection
+	(*tabletv1.ErrantFile)(nil),        // 140: pelorus.tablet.v1.ErrantFile
 }
 var file_pelorus_control_v1_control_proto_depIdxs = []int32{
-	121, // 0: pelorus.control.v1.GetStatusResponse.taken_at:type_name -> google.protobuf.Timestamp
-	5,   // 1: pelorus.control.v1.GetStatusResponse.keyspaces:type_name -> pelorus.control.v1.KeyspaceStatus
-	10,  // 2: pelorus.control.v1.GetStatusResponse.topology:type_name -> pelorus.control.v1.Finding
-	122, // 3: pelorus.control.v1.GetStatusResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
-	4,   // 4: pelorus.control.v1.GetStatusResponse.gateways:type_name -> pelorus.control.v1.GatewayStatus
-	123, // 5: pelorus.control.v1.GetStatusResponse.spec:type_name -> pelorus.spec.v1.Status
-	124, // 6: pelorus.control.v1.GetStatusResponse.overload:type_name -> pelorus.control.v1.GetOverloadResponse
-	125, // 7: pelorus.control.v1.KeyspaceStatus.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	6,   // 8: pelorus.control.v1.KeyspaceStatus.shards:type_name -> pelorus.control.v1.ShardStatus
-	126, // 9: pelorus.control.v1.KeyspaceStatus.binlog:type_name -> pelorus.control.v1.BinlogStatus
-	127, // 10: pelorus.control.v1.ShardStatus.shard:type_name -> pelorus.topo.v1.Shard
-	7,   // 11: pelorus.control.v1.ShardStatus.tablets:type_name -> pelorus.control.v1.TabletStatus
-	0,   // 12: pelorus.control.v1.ShardStatus.health:type_name -> pelorus.control.v1.Health
-	128, // 13: pelorus.control.v1.TabletStatus.tablet:type_name -> pelorus.topo.v1.Tablet
-	129, // 14: pelorus.control.v1.TabletStatus.status:type_name -> pelorus.tablet.v1.FullStatus
-	121, // 15: pelorus.control.v1.TabletStatus.received_at:type_name -> google.protobuf.Timestamp
-	0,   // 16: pelorus.control.v1.TabletStatus.health:type_name -> pelorus.control.v1.Health
-	10,  // 17: pelorus.control.v1.RunDoctorResponse.findings:type_name -> pelorus.control.v1.Finding
-	109, // 18: pelorus.control.v1.RunDoctorResponse.upgrade:type_name -> pelorus.control.v1.Upgrade
-	1,   // 19: pelorus.control.v1.Finding.severity:type_name -> pelorus.control.v1.Severity
-	13,  // 20: pelorus.control.v1.GetVersionResponse.components:type_name -> pelorus.control.v1.ComponentVersion
-	4,   // 21: pelorus.control.v1.GetVersionResponse.gateways:type_name -> pelorus.control.v1.GatewayStatus
-	130, // 22: pelorus.control.v1.CreateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
-	125, // 23: pelorus.control.v1.CreateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	127, // 24: pelorus.control.v1.CreateKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
-	125, // 25: pelorus.control.v1.ListKeyspacesResponse.keyspaces:type_name -> pelorus.topo.v1.Keyspace
-	120, // 26: pelorus.control.v1.ListKeyspacesResponse.databases:type_name -> pelorus.control.v1.ListKeyspacesResponse.DatabasesEntry
-	125, // 27: pelorus.control.v1.GetKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	127, // 28: pelorus.control.v1.GetKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
-	130, // 29: pelorus.control.v1.UpdateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
-	131, // 30: pelorus.control.v1.UpdateKeyspaceRequest.trash_period:type_name -> google.protobuf.Duration
-	132, // 31: pelorus.control.v1.UpdateKeyspaceRequest.primary_cells:type_name -> pelorus.topo.v1.NameList
-	132, // 32: pelorus.control.v1.UpdateKeyspaceRequest.vacating_tablets:type_name -> pelorus.topo.v1.NameList
-	125, // 33: pelorus.control.v1.UpdateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	121, // 34: pelorus.control.v1.GetVSchemaResponse.updated_at:type_name -> google.protobuf.Timestamp
-	133, // 35: pelorus.control.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
-	36,  // 36: pelorus.control.v1.ApplySchemaResponse.results:type_name -> pelorus.control.v1.ShardSchemaResult
-	134, // 37: pelorus.control.v1.ShardSchemaResult.error_detail:type_name -> pelorus.error.v1.Error
-	131, // 38: pelorus.control.v1.ShardSchemaResult.duration:type_name -> google.protobuf.Duration
-	127, // 39: pelorus.control.v1.CreateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	127, // 40: pelorus.control.v1.ListShardsResponse.shards:type_name -> pelorus.topo.v1.Shard
-	6,   // 41: pelorus.control.v1.ListShardsResponse.statuses:type_name -> pelorus.control.v1.ShardStatus
-	127, // 42: pelorus.control.v1.GetShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	128, // 43: pelorus.control.v1.GetShardResponse.tablets:type_name -> pelorus.topo.v1.Tablet
-	0,   // 44: pelorus.control.v1.GetShardResponse.health:type_name -> pelorus.control.v1.Health
-	127, // 45: pelorus.control.v1.UpdateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	121, // 46: pelorus.control.v1.Step.started_at:type_name -> google.protobuf.Timestamp
-	131, // 47: pelorus.control.v1.Step.duration:type_name -> google.protobuf.Duration
-	131, // 48: pelorus.control.v1.InitShardRequest.timeout:type_name -> google.protobuf.Duration
-	127, // 49: pelorus.control.v1.InitShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	47,  // 50: pelorus.control.v1.InitShardResponse.steps:type_name -> pelorus.control.v1.Step
-	131, // 51: pelorus.control.v1.VerifyRequest.every:type_name -> google.protobuf.Duration
-	122, // 52: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	54,  // 53: pelorus.control.v1.ListIndexesResponse.indexes:type_name -> pelorus.control.v1.GlobalIndex
-	122, // 54: pelorus.control.v1.RebuildIndexesResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	47,  // 55: pelorus.control.v1.RebuildIndexesResponse.steps:type_name -> pelorus.control.v1.Step
-	131, // 56: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
-	127, // 57: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
-	47,  // 58: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
-	131, // 59: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
-	127, // 60: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
-	47,  // 61: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
-	135, // 62: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
-	7,   // 63: pelorus.control.v1.ListTabletsResponse.tablets:type_name -> pelorus.control.v1.TabletStatus
-	7,   // 64: pelorus.control.v1.GetTabletResponse.tablet:type_name -> pelorus.control.v1.TabletStatus
-	129, // 65: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
-	136, // 66: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
-	128, // 67: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
-	137, // 68: pelorus.control.v1.UpdateTabletRequest.promotion:type_name -> pelorus.topo.v1.Promotion
-	128, // 69: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
-	84,  // 70: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
-	86,  // 71: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
-	86,  // 72: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
-	86,  // 73: pelorus.control.v1.ChangeGrantsResponse.user:type_name -> pelorus.control.v1.UserInfo
-	138, // 74: pelorus.control.v1.ListConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
-	138, // 75: pelorus.control.v1.KillConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
-	122, // 76: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
-	121, // 77: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
-	131, // 78: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
-	122, // 79: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	122, // 80: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	122, // 81: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	122, // 82: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	110, // 83: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
-	112, // 84: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
-	113, // 85: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
-	111, // 86: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
-	122, // 87: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	139, // 88: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
-	2,   // 89: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
-	8,   // 90: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
-	11,  // 91: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
-	14,  // 92: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
-	16,  // 93: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
-	18,  // 94: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
-	20,  // 95: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
-	22,  // 96: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
-	24,  // 97: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
-	26,  // 98: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
-	28,  // 99: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
-	30,  // 100: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
-	32,  // 101: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
-	34,  // 102: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
-	50,  // 103: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
-	52,  // 104: pelorus.control.v1.KeyspaceService.ListIndexes:input_type -> pelorus.control.v1.ListIndexesRequest
-	55,  // 105: pelorus.control.v1.KeyspaceService.RebuildIndexes:input_type -> pelorus.control.v1.RebuildIndexesRequest
-	37,  // 106: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
-	39,  // 107: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
-	41,  // 108: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
-	43,  // 109: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
-	45,  // 110: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
-	48,  // 111: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
-	57,  // 112: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
-	59,  // 113: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
-	61,  // 114: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
-	63,  // 115: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
-	65,  // 116: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
-	67,  // 117: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
-	69,  // 118: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
-	71,  // 119: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
-	73,  // 120: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
-	75,  // 121: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
-	77,  // 122: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
-	79,  // 123: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
-	81,  // 124: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
-	114, // 125: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
-	116, // 126: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
-	118, // 127: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
-	83,  // 128: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
-	87,  // 129: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
-	89,  // 130: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
-	91,  // 131: pelorus.control.v1.UserService.RenameUser:input_type -> pelorus.control.v1.RenameUserRequest
-	93,  // 132: pelorus.control.v1.UserService.ChangeGrants:input_type -> pelorus.control.v1.ChangeGrantsRequest
-	95,  // 133: pelorus.control.v1.UserService.ListConnections:input_type -> pelorus.control.v1.ListConnectionsRequest
-	97,  // 134: pelorus.control.v1.UserService.KillConnections:input_type -> pelorus.control.v1.KillConnectionsRequest
-	99,  // 135: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
-	101, // 136: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
-	103, // 137: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
-	105, // 138: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
-	107, // 139: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
-	3,   // 140: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
-	9,   // 141: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
-	12,  // 142: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
-	15,  // 143: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
-	17,  // 144: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
-	19,  // 145: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
-	21,  // 146: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
-	23,  // 147: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
-	25,  // 148: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
-	27,  // 149: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
-	29,  // 150: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
-	31,  // 151: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
-	33,  // 152: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
-	35,  // 153: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
-	51,  // 154: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
-	53,  // 155: pelorus.control.v1.KeyspaceService.ListIndexes:output_type -> pelorus.control.v1.ListIndexesResponse
-	56,  // 156: pelorus.control.v1.KeyspaceService.RebuildIndexes:output_type -> pelorus.control.v1.RebuildIndexesResponse
-	38,  // 157: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
-	40,  // 158: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
-	42,  // 159: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
-	44,  // 160: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
-	46,  // 161: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
-	49,  // 162: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
-	58,  // 163: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
-	60,  // 164: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
-	62,  // 165: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
-	64,  // 166: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
-	66,  // 167: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
-	68,  // 168: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
-	70,  // 169: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
-	72,  // 170: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
-	74,  // 171: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
-	76,  // 172: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
-	78,  // 173: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
-	80,  // 174: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
-	82,  // 175: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
-	115, // 176: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
-	117, // 177: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
-	119, // 178: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
-	85,  // 179: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
-	88,  // 180: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
-	90,  // 181: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
-	92,  // 182: pelorus.control.v1.UserService.RenameUser:output_type -> pelorus.control.v1.RenameUserResponse
-	94,  // 183: pelorus.control.v1.UserService.ChangeGrants:output_type -> pelorus.control.v1.ChangeGrantsResponse
-	96,  // 184: pelorus.control.v1.UserService.ListConnections:output_type -> pelorus.control.v1.ListConnectionsResponse
-	98,  // 185: pelorus.control.v1.UserService.KillConnections:output_type -> pelorus.control.v1.KillConnectionsResponse
-	100, // 186: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
-	102, // 187: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
-	104, // 188: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
-	106, // 189: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
-	108, // 190: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
-	140, // [140:191] is the sub-list for method output_type
-	89,  // [89:140] is the sub-list for method input_type
-	89,  // [89:89] is the sub-list for extension type_name
-	89,  // [89:89] is the sub-list for extension extendee
-	0,   // [0:89] is the sub-list for field type_name
+	122, // 0: pelorus.control.v1.GetStatusResponse.taken_at:type_name -> google.protobuf.Timestamp
+	6,   // 1: pelorus.control.v1.GetStatusResponse.keyspaces:type_name -> pelorus.control.v1.KeyspaceStatus
+	11,  // 2: pelorus.control.v1.GetStatusResponse.topology:type_name -> pelorus.control.v1.Finding
+	123, // 3: pelorus.control.v1.GetStatusResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
+	5,   // 4: pelorus.control.v1.GetStatusResponse.gateways:type_name -> pelorus.control.v1.GatewayStatus
+	124, // 5: pelorus.control.v1.GetStatusResponse.spec:type_name -> pelorus.spec.v1.Status
+	125, // 6: pelorus.control.v1.GetStatusResponse.overload:type_name -> pelorus.control.v1.GetOverloadResponse
+	4,   // 7: pelorus.control.v1.GetStatusResponse.stopped_gateways:type_name -> pelorus.control.v1.StoppedGateway
+	122, // 8: pelorus.control.v1.StoppedGateway.shut_down_at:type_name -> google.protobuf.Timestamp
+	126, // 9: pelorus.control.v1.KeyspaceStatus.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	7,   // 10: pelorus.control.v1.KeyspaceStatus.shards:type_name -> pelorus.control.v1.ShardStatus
+	127, // 11: pelorus.control.v1.KeyspaceStatus.binlog:type_name -> pelorus.control.v1.BinlogStatus
+	128, // 12: pelorus.control.v1.ShardStatus.shard:type_name -> pelorus.topo.v1.Shard
+	8,   // 13: pelorus.control.v1.ShardStatus.tablets:type_name -> pelorus.control.v1.TabletStatus
+	0,   // 14: pelorus.control.v1.ShardStatus.health:type_name -> pelorus.control.v1.Health
+	129, // 15: pelorus.control.v1.TabletStatus.tablet:type_name -> pelorus.topo.v1.Tablet
+	130, // 16: pelorus.control.v1.TabletStatus.status:type_name -> pelorus.tablet.v1.FullStatus
+	122, // 17: pelorus.control.v1.TabletStatus.received_at:type_name -> google.protobuf.Timestamp
+	0,   // 18: pelorus.control.v1.TabletStatus.health:type_name -> pelorus.control.v1.Health
+	11,  // 19: pelorus.control.v1.RunDoctorResponse.findings:type_name -> pelorus.control.v1.Finding
+	110, // 20: pelorus.control.v1.RunDoctorResponse.upgrade:type_name -> pelorus.control.v1.Upgrade
+	1,   // 21: pelorus.control.v1.Finding.severity:type_name -> pelorus.control.v1.Severity
+	14,  // 22: pelorus.control.v1.GetVersionResponse.components:type_name -> pelorus.control.v1.ComponentVersion
+	5,   // 23: pelorus.control.v1.GetVersionResponse.gateways:type_name -> pelorus.control.v1.GatewayStatus
+	131, // 24: pelorus.control.v1.CreateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
+	126, // 25: pelorus.control.v1.CreateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	128, // 26: pelorus.control.v1.CreateKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
+	126, // 27: pelorus.control.v1.ListKeyspacesResponse.keyspaces:type_name -> pelorus.topo.v1.Keyspace
+	121, // 28: pelorus.control.v1.ListKeyspacesResponse.databases:type_name -> pelorus.control.v1.ListKeyspacesResponse.DatabasesEntry
+	126, // 29: pelorus.control.v1.GetKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	128, // 30: pelorus.control.v1.GetKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
+	131, // 31: pelorus.control.v1.UpdateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
+	132, // 32: pelorus.control.v1.UpdateKeyspaceRequest.trash_period:type_name -> google.protobuf.Duration
+	133, // 33: pelorus.control.v1.UpdateKeyspaceRequest.primary_cells:type_name -> pelorus.topo.v1.NameList
+	133, // 34: pelorus.control.v1.UpdateKeyspaceRequest.vacating_tablets:type_name -> pelorus.topo.v1.NameList
+	126, // 35: pelorus.control.v1.UpdateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	122, // 36: pelorus.control.v1.GetVSchemaResponse.updated_at:type_name -> google.protobuf.Timestamp
+	134, // 37: pelorus.control.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
+	37,  // 38: pelorus.control.v1.ApplySchemaResponse.results:type_name -> pelorus.control.v1.ShardSchemaResult
+	135, // 39: pelorus.control.v1.ShardSchemaResult.error_detail:type_name -> pelorus.error.v1.Error
+	132, // 40: pelorus.control.v1.ShardSchemaResult.duration:type_name -> google.protobuf.Duration
+	128, // 41: pelorus.control.v1.CreateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	128, // 42: pelorus.control.v1.ListShardsResponse.shards:type_name -> pelorus.topo.v1.Shard
+	7,   // 43: pelorus.control.v1.ListShardsResponse.statuses:type_name -> pelorus.control.v1.ShardStatus
+	128, // 44: pelorus.control.v1.GetShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	129, // 45: pelorus.control.v1.GetShardResponse.tablets:type_name -> pelorus.topo.v1.Tablet
+	0,   // 46: pelorus.control.v1.GetShardResponse.health:type_name -> pelorus.control.v1.Health
+	128, // 47: pelorus.control.v1.UpdateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	122, // 48: pelorus.control.v1.Step.started_at:type_name -> google.protobuf.Timestamp
+	132, // 49: pelorus.control.v1.Step.duration:type_name -> google.protobuf.Duration
+	132, // 50: pelorus.control.v1.InitShardRequest.timeout:type_name -> google.protobuf.Duration
+	128, // 51: pelorus.control.v1.InitShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	48,  // 52: pelorus.control.v1.InitShardResponse.steps:type_name -> pelorus.control.v1.Step
+	132, // 53: pelorus.control.v1.VerifyRequest.every:type_name -> google.protobuf.Duration
+	123, // 54: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	55,  // 55: pelorus.control.v1.ListIndexesResponse.indexes:type_name -> pelorus.control.v1.GlobalIndex
+	123, // 56: pelorus.control.v1.RebuildIndexesResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	48,  // 57: pelorus.control.v1.RebuildIndexesResponse.steps:type_name -> pelorus.control.v1.Step
+	132, // 58: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
+	128, // 59: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
+	48,  // 60: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
+	132, // 61: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
+	128, // 62: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
+	48,  // 63: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
+	136, // 64: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
+	8,   // 65: pelorus.control.v1.ListTabletsResponse.tablets:type_name -> pelorus.control.v1.TabletStatus
+	8,   // 66: pelorus.control.v1.GetTabletResponse.tablet:type_name -> pelorus.control.v1.TabletStatus
+	130, // 67: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
+	137, // 68: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
+	129, // 69: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	138, // 70: pelorus.control.v1.UpdateTabletRequest.promotion:type_name -> pelorus.topo.v1.Promotion
+	129, // 71: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	85,  // 72: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
+	87,  // 73: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
+	87,  // 74: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
+	87,  // 75: pelorus.control.v1.ChangeGrantsResponse.user:type_name -> pelorus.control.v1.UserInfo
+	139, // 76: pelorus.control.v1.ListConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
+	139, // 77: pelorus.control.v1.KillConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
+	123, // 78: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
+	122, // 79: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
+	132, // 80: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
+	123, // 81: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	123, // 82: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	123, // 83: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	123, // 84: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	111, // 85: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
+	113, // 86: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
+	114, // 87: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
+	112, // 88: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
+	123, // 89: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	140, // 90: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
+	2,   // 91: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
+	9,   // 92: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
+	12,  // 93: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
+	15,  // 94: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
+	17,  // 95: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
+	19,  // 96: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
+	21,  // 97: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
+	23,  // 98: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
+	25,  // 99: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
+	27,  // 100: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
+	29,  // 101: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
+	31,  // 102: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
+	33,  // 103: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
+	35,  // 104: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
+	51,  // 105: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
+	53,  // 106: pelorus.control.v1.KeyspaceService.ListIndexes:input_type -> pelorus.control.v1.ListIndexesRequest
+	56,  // 107: pelorus.control.v1.KeyspaceService.RebuildIndexes:input_type -> pelorus.control.v1.RebuildIndexesRequest
+	38,  // 108: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
+	40,  // 109: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
+	42,  // 110: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
+	44,  // 111: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
+	46,  // 112: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
+	49,  // 113: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
+	58,  // 114: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
+	60,  // 115: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
+	62,  // 116: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
+	64,  // 117: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
+	66,  // 118: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
+	68,  // 119: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
+	70,  // 120: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
+	72,  // 121: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
+	74,  // 122: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
+	76,  // 123: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
+	78,  // 124: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
+	80,  // 125: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
+	82,  // 126: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
+	115, // 127: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
+	117, // 128: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
+	119, // 129: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
+	84,  // 130: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
+	88,  // 131: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
+	90,  // 132: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
+	92,  // 133: pelorus.control.v1.UserService.RenameUser:input_type -> pelorus.control.v1.RenameUserRequest
+	94,  // 134: pelorus.control.v1.UserService.ChangeGrants:input_type -> pelorus.control.v1.ChangeGrantsRequest
+	96,  // 135: pelorus.control.v1.UserService.ListConnections:input_type -> pelorus.control.v1.ListConnectionsRequest
+	98,  // 136: pelorus.control.v1.UserService.KillConnections:input_type -> pelorus.control.v1.KillConnectionsRequest
+	100, // 137: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
+	102, // 138: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
+	104, // 139: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
+	106, // 140: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
+	108, // 141: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
+	3,   // 142: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
+	10,  // 143: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
+	13,  // 144: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
+	16,  // 145: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
+	18,  // 146: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
+	20,  // 147: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
+	22,  // 148: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
+	24,  // 149: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
+	26,  // 150: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
+	28,  // 151: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
+	30,  // 152: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
+	32,  // 153: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
+	34,  // 154: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
+	36,  // 155: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
+	52,  // 156: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
+	54,  // 157: pelorus.control.v1.KeyspaceService.ListIndexes:output_type -> pelorus.control.v1.ListIndexesResponse
+	57,  // 158: pelorus.control.v1.KeyspaceService.RebuildIndexes:output_type -> pelorus.control.v1.RebuildIndexesResponse
+	39,  // 159: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
+	41,  // 160: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
+	43,  // 161: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
+	45,  // 162: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
+	47,  // 163: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
+	50,  // 164: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
+	59,  // 165: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
+	61,  // 166: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
+	63,  // 167: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
+	65,  // 168: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
+	67,  // 169: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
+	69,  // 170: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
+	71,  // 171: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
+	73,  // 172: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
+	75,  // 173: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
+	77,  // 174: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
+	79,  // 175: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
+	81,  // 176: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
+	83,  // 177: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
+	116, // 178: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
+	118, // 179: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
+	120, // 180: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
+	86,  // 181: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
+	89,  // 182: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
+	91,  // 183: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
+	93,  // 184: pelorus.control.v1.UserService.RenameUser:output_type -> pelorus.control.v1.RenameUserResponse
+	95,  // 185: pelorus.control.v1.UserService.ChangeGrants:output_type -> pelorus.control.v1.ChangeGrantsResponse
+	97,  // 186: pelorus.control.v1.UserService.ListConnections:output_type -> pelorus.control.v1.ListConnectionsResponse
+	99,  // 187: pelorus.control.v1.UserService.KillConnections:output_type -> pelorus.control.v1.KillConnectionsResponse
+	101, // 188: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
+	103, // 189: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
+	105, // 190: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
+	107, // 191: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
+	109, // 192: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
+	142, // [142:193] is the sub-list for method output_type
+	91,  // [91:142] is the sub-list for method input_type
+	91,  // [91:91] is the sub-list for extension type_name
+	91,  // [91:91] is the sub-list for extension extendee
+	0,   // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_control_proto_init() }
@@ -8209,7 +8299,7 @@ func file_pelorus_control_v1_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_control_proto_rawDesc), len(file_pelorus_control_v1_control_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   119,
+			NumMessages:   120,
 			NumExtensions: 0,
 			NumServices:   6,
 		},

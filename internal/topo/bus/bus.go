@@ -3,9 +3,10 @@
 //
 // A request is a protobuf message, and its type selects the receiver's Handler. A broadcast goes to
 // the registered gateways, each of which replies. A call goes to the first control node that takes
-// it. All keys are attached to leases, so a process that dies leaves nothing behind.
+// it. All keys are attached to leases, so a process that dies leaves nothing for good.
 //
 //	bus/gateways/NUMBER         a gateway's registration, as JSON      the gateway's lease
+//	bus/sightings/HASH          a Sighting, as JSON                    a lease of up to 25 hours
 //	bus/broadcasts/ID           a busv1.Request for gateways           the sender's lease
 //	bus/calls/ID                a busv1.Request for a control node     the sender's lease
 //	bus/replies/ID/NUMBER       a busv1.Reply                          the sender's lease
@@ -32,6 +33,7 @@ import (
 
 const (
 	gatewaysPrefix   = topo.BusPrefix + "gateways/"
+	sightingsPrefix  = topo.BusPrefix + "sightings/"
 	broadcastsPrefix = topo.BusPrefix + "broadcasts/"
 	callsPrefix      = topo.BusPrefix + "calls/"
 	repliesPrefix    = topo.BusPrefix + "replies/"

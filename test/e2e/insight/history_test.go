@@ -1,6 +1,7 @@
 package insight
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -115,8 +116,17 @@ func (f fixture) history() {
 	})
 	wantCalls("after the collection", 11)
 	f.Kill("gateway-1")
+	f.WaitFor("status to report the gateway", func() error {
+		if out := f.Pelorus("status"); !strings.Contains(out, "down: it has crashed") {
+			return errors.New(out)
+		}
+		return nil
+	})
 	f.Kill("control-1")
 	f.Up()
+	if out := f.Pelorus("status"); strings.Contains(out, "has crashed") {
+		f.t.Errorf("the restarted gateway is still reported:\n%s", out)
+	}
 	wantCalls("after the crashes", 11)
 	if out := f.Pelorus("queries", "top", "--since=3d", "--until=2d"); strings.Contains(out, digest) {
 		f.t.Errorf("an earlier period has the digest:\n%s", out)
