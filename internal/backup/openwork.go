@@ -169,12 +169,13 @@ func describeBatches(keyspaces []string, snapshots ...*Topology) (notes []string
 	return slices.Compact(notes)
 }
 
+func hasRun(m *reshardv1.Movement) bool {
+	return m.GetGeneration() > 1 || m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_STOPPED
+}
+
 // hasStarted reports whether the streams of a movement had run by the snapshot at an index, or by
 // the last one, which may be the next. A paused or canceled movement looks like a new one.
 func (p *planner) hasStarted(ctx context.Context, m *reshardv1.Movement, all []SnapshotRef, at int) (bool, error) {
-	hasRun := func(m *reshardv1.Movement) bool {
-		return m.GetGeneration() > 1 || m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_STOPPED
-	}
 	if hasRun(m) || move.Reshards(m) {
 		return true, nil
 	}

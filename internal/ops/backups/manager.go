@@ -152,6 +152,7 @@ func (m *Manager) Run(ctx context.Context) {
 	defer wg.Wait()
 	wg.Go(func() { (&recorder{Manager: m}).run(ctx) })
 	wg.Go(func() { m.recordIdle(ctx) })
+	wg.Go(func() { m.runExpiry(ctx) })
 	m.schedule(ctx)
 }
 

@@ -454,6 +454,7 @@ func (r *restore) createRecords(ctx context.Context) error {
 	if r.spec.Into != nil {
 		return nil
 	}
+	r.recordOrigin(ctx)
 	global, removed, err := archived.SettleGlobal(slices.Collect(maps.Values(r.keyspaces())))
 	if err != nil {
 		return run.Permanent(err)

@@ -189,6 +189,9 @@ func TestUnfinishedTransactions(t *testing.T) {
 		// The disaster strikes before the participant's commit is archived.
 		steps.truncate(t)
 		r, _ := restoreCluster(t, flavor, "file://"+dir, "--backup-url", "file://"+dir)
+		if origins := files(t, dir, "/origins/"); len(origins) != 1 {
+			t.Errorf("the cluster cannot prune the archive of its predecessor; its origins are %q", origins)
+		}
 		// The commit by the restore must not hold back the cuts of the new archive.
 		r.awaitRestorable(bank.Keyspace)
 		if out := r.run("backup restore bank --into again --dry-run"); !strings.Contains(out, "peak disk") {
