@@ -9,7 +9,6 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -131,7 +130,8 @@ func (s consoleService) GetLagHistory(
 	if m.GetWindow() != nil {
 		window = m.GetWindow().AsDuration()
 	}
-	times, series := s.Lags.Read(time.Now().Add(-window), func(r laghistory.Replica) string {
+	now := time.Now()
+	times, series := s.Lags.Read(now.Add(-window), now, func(r laghistory.Replica) string {
 		switch {
 		case m.GetShard() == "":
 			return r.Keyspace
@@ -140,14 +140,7 @@ func (s consoleService) GetLagHistory(
 		}
 		return ""
 	})
-	resp := new(controlv1.GetLagHistoryResponse)
-	for _, at := range times {
-		resp.Times = append(resp.Times, timestamppb.New(at))
-	}
-	for _, one := range series {
-		resp.Series = append(resp.Series, &controlv1.LagSeries{Name: &one.Name, Seconds: one.Seconds})
-	}
-	return connect.NewResponse(resp), nil
+	return connect.NewResponse(laghistory.ToProto(times, series)), nil
 }
 
 // PlanCancel implements the API.

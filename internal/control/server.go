@@ -123,7 +123,7 @@ type Server struct {
 	Counters *counters.Monitor
 
 	Parts
-	// Lags is the history that the console charts. The owner of the Server runs its Sample.
+	// Lags is the history that the console charts. The owner of the Server calls its Run.
 	Lags laghistory.History
 	// Binlogs has the merged binlogs. The owner of the Server calls its Run.
 	Binlogs  *binlogs.Service

@@ -32,6 +32,10 @@ const DigestBacklogsRange = BusPrefix + "digests/"
 // is part of the bus for the same reason.
 const StrikesRange = BusPrefix + "crashes/"
 
+// LagHistoryRange holds the replication lag of each minute of the last hour; see package
+// laghistory. Its keys expire too.
+const LagHistoryRange = BusPrefix + "lags/"
+
 // RehearsalsRange holds the records and reports of package rehearsal. They describe copies that a
 // restored cluster would not have, so nothing copies them.
 const RehearsalsRange = "rehearsals/"

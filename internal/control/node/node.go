@@ -18,7 +18,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/audit"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/control"
+	"github.com/pelorusdb/pelorus/internal/control/laghistory"
 	"github.com/pelorusdb/pelorus/internal/deploy/hosts"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
@@ -206,7 +208,8 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 		BinlogStorage: storage.Config{URL: cmp.Or(cfg.BinlogURL, cfg.Backup.URL), KeyFile: cfg.Backup.KeyFile},
 	})
 	wg.Go(func() { o.run(ctx) }) // after New, which completes the workflows of backups and suggestions
-	wg.Go(func() { srv.Lags.Sample(ctx, o.fleet) })
+	lags := func() map[laghistory.Replica]time.Duration { return laghistory.Sample(o.fleet) }
+	wg.Go(func() { srv.Lags.Run(ctx, tp, lags, func() bool { return o.member.Owns(topo.LagHistoryRange) }) })
 	wg.Go(func() { srv.Migrations().Run(ctx) })
 	wg.Go(func() { srv.Reconciler().Run(ctx, func() bool { return o.member.Owns(topo.SpecKey) }) })
 	wg.Go(func() { srv.DeleteExpiredRules(ctx, func() bool { return o.member.Owns(topo.QueryRulesRange) }) })
