@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pelorusdb/pelorus/internal/base/obs"
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/support"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
@@ -131,4 +132,10 @@ func (a *app) topoCommand() *cobra.Command {
 		}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
 			return embed.Run(ctx, cfg, log)
 		})
+}
+
+func traceFlags(f *pflag.FlagSet, cfg *traces.Config) {
+	f.StringVar(&cfg.Endpoint, "otlp-endpoint", "",
+		"URL of an OTLP receiver for traces, such as http://collector:4317 (default: no tracing)")
+	f.StringVar(&cfg.Protocol, "otlp-protocol", traces.GRPC, "protocol of --otlp-endpoint: grpc or http/protobuf")
 }

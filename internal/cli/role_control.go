@@ -37,6 +37,7 @@ func (a *app) controlCommand() *cobra.Command {
 		etcdFlags(f, &cfg.Etcd, &cfg.Prefix)
 		securityFlags(f, &cfg.Security, &cfg.EtcdAuth)
 		backupFlags(f, &cfg.Backup)
+		traceFlags(f, &cfg.Traces)
 		f.Var(newSizeValue(&cfg.BackupLimits.Bandwidth), "backup-bandwidth",
 			"bytes per second that a backup copies from each shard, such as 100MiB (0 is unlimited)")
 		f.Uint32Var(&cfg.BackupLimits.ParallelShards, "backup-parallel-shards", backups.DefaultParallelShards,

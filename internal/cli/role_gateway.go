@@ -127,8 +127,7 @@ func gatewayInsightFlags(f *pflag.FlagSet, cfg *gateway.Config) {
 		"maximum number of combinations of digest, user and keyspace to keep statistics for")
 	f.DurationVar(&cfg.SlowQueryTime, "slow-query-time", cfg.SlowQueryTime,
 		"log statements that take this long, without their literals (0 disables)")
-	f.StringVar(&cfg.OTLPEndpoint, "otlp-endpoint", cfg.OTLPEndpoint,
-		"URL of an OTLP/gRPC receiver for traces, such as http://collector:4317 (default: no tracing)")
+	traceFlags(f, &cfg.Traces)
 	f.Float64Var(&cfg.TraceSampleRate, "trace-sample-rate", cfg.TraceSampleRate,
 		"fraction of the statements without a traceparent comment to trace, from 0 to 1")
 }

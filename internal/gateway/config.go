@@ -3,9 +3,9 @@ package gateway
 import (
 	"fmt"
 	"net"
-	"net/url"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/proxied"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
@@ -122,8 +122,8 @@ type Config struct {
 	KeyLocations int
 	// SlowQueryTime is the duration from which a statement is logged as slow. 0 disables the log.
 	SlowQueryTime time.Duration
-	// OTLPEndpoint is the URL of an OTLP/gRPC receiver for traces. If it is empty, tracing is off.
-	OTLPEndpoint string
+	// Traces locates the receiver of traces.
+	Traces traces.Config
 	// TraceSampleRate is the fraction of the statements without a traceparent that are traced.
 	TraceSampleRate float64
 	// KeepEngines lets DDL choose other storage engines than InnoDB. It has no flag. Tests use it
@@ -193,11 +193,11 @@ func (c *Config) Validate() error {
 	if c.StallTimeout != 0 && c.StallTimeout < 2*time.Second { // the process list shows whole seconds
 		return errcode.New(errcode.BadConfig, fmt.Sprintf("stall-timeout is %s, want 0 or at least 2s", c.StallTimeout))
 	}
-	if c.OTLPEndpoint != "" && !isHTTPURLWithPort(c.OTLPEndpoint) {
-		return errcode.New(errcode.BadConfig, "otlp-endpoint must be a URL such as http://collector:4317")
+	if err := c.Traces.Validate(); err != nil {
+		return errcode.New(errcode.BadConfig, err.Error())
 	}
 	validRate := c.TraceSampleRate >= 0 && c.TraceSampleRate <= 1 // false for NaN
-	if !validRate || c.TraceSampleRate > 0 && c.OTLPEndpoint == "" {
+	if !validRate || c.TraceSampleRate > 0 && c.Traces.Endpoint == "" {
 		return errcode.New(errcode.BadConfig, "trace-sample-rate must be between 0 and 1, and needs otlp-endpoint")
 	}
 	if len(c.Etcd) == 0 {
@@ -232,12 +232,4 @@ func (c *Config) acceptDelay() time.Duration {
 		return max(c.DrainDelay, queueTime)
 	}
 	return c.DrainDelay
-}
-
-func isHTTPURLWithPort(text string) bool {
-	u, err := url.Parse(text)
-	if err != nil {
-		return false
-	}
-	return (u.Scheme == "http" || u.Scheme == "https") && u.Port() != ""
 }

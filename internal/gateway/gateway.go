@@ -215,7 +215,7 @@ func (g *gateway) run(ctx context.Context) error {
 	}
 	defer g.shared.Backend.Committer.Close()
 	defer g.shared.Backend.Replicas.Close()
-	if g.shared.Tracer, err = tracing.Open(workCtx, g.cfg.OTLPEndpoint, g.cfg.TraceSampleRate, g.log); err != nil {
+	if g.shared.Tracer, err = tracing.Open(workCtx, g.cfg.Traces, g.cfg.TraceSampleRate, g.log); err != nil {
 		return err
 	}
 	defer g.shared.Tracer.Close()

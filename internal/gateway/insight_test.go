@@ -48,7 +48,7 @@ func TestInsight(t *testing.T) {
 	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		receiver, url := startTraceReceiver(t)
 		b := insightFixture{receiver: receiver, fixture: newFixtureWith(t, flavor, func(c *Config) {
-			c.OTLPEndpoint, c.SlowQueryTime = url, 50*time.Millisecond
+			c.Traces.Endpoint, c.SlowQueryTime = url, 50*time.Millisecond
 		})}
 		b.peer, b.cluster = b.peerWith(t, func(*Config) {}), insight.NewCluster(b.topo, nil, nil)
 		defer b.cluster.Close()
@@ -365,7 +365,7 @@ func (r *traceReceiver) received() []*otlp.Span {
 }
 
 func (b insightFixture) traces(t *testing.T) {
-	const parent = "b7ad6b7169203331"
+	const parent, gathers = "b7ad6b7169203331", 5
 	traced := func(sql string, id int, flags string) string {
 		return fmt.Sprintf("%s /*secret='1',traceparent='00-%032x-%s-%s'*/", sql, id, parent, flags)
 	}
@@ -376,19 +376,29 @@ func (b insightFixture) traces(t *testing.T) {
 	succeeds(t, c, traced("@exec SELECT v FROM sbtest1 WHERE id = 4", 2, "01"))
 	expect(t, c, traced("INSERT INTO sbtest1 VALUES (1, 1, 'secret')", 3, "01"), "error 1062")
 	mustExec(t, c, "BEGIN; UPDATE sbtest1 SET v = 5; "+traced("COMMIT", 4, "01"))
+	mustExec(t, c, traced("WITH RECURSIVE r AS (SELECT id FROM sbtest1 WHERE id = 1 UNION "+
+		"SELECT s.id FROM r JOIN sbtest1 s ON s.id = r.id + 3) SELECT COUNT(*) FROM r", gathers, "01"))
 	want := []string{
 		"1 SELECT shop", "1 SELECT shop > query shop/-80", "1 SELECT shop > query shop/80-",
 		"2 SELECT shop", "2 SELECT shop > query shop/80-",
 		"3 INSERT shop > query shop/-80 failed", "3 INSERT shop failed",
 		"4 COMMIT shop", "4 COMMIT shop > commit shop/-80", "4 COMMIT shop > commit shop/80-",
+		"4 COMMIT shop > decide shop/-80", "4 COMMIT shop > finish shop/80-", "4 COMMIT shop > prepare shop/80-",
+		"4 COMMIT shop > save record shop/80-",
 	}
-	awaitCatalog(t, "the spans", func() bool { return len(b.receiver.received()) >= len(want) })
+	// The spans of the last statement follow all others. The plan decides how many it has.
+	isGather := func(s *otlp.Span) bool { return s.GetTraceId()[15] == gathers }
+	awaitCatalog(t, "the span of a temporary table", func() bool {
+		return slices.ContainsFunc(b.receiver.received(), func(s *otlp.Span) bool {
+			return isGather(s) && strings.HasPrefix(s.GetName(), "load temporary table shop/")
+		})
+	})
 	names := map[string]string{parent: ""}
 	for _, s := range b.receiver.received() {
 		names[hex.EncodeToString(s.GetSpanId())] = s.GetName() + " > "
 	}
 	var got []string
-	for _, s := range b.receiver.received() {
+	for _, s := range slices.DeleteFunc(b.receiver.received(), isGather) {
 		above, ok := names[hex.EncodeToString(s.GetParentSpanId())]
 		line := fmt.Sprintf("%d %s%s", s.GetTraceId()[15], above, s.GetName())
 		if s.GetStatus().GetCode() == otlp.Status_STATUS_CODE_ERROR {

@@ -73,6 +73,8 @@ type Config struct {
 	BackupLimits backups.Limits
 	// BinlogURL is the default storage of new merged binlogs. If it is empty, that is Backup.URL.
 	BinlogURL string
+	// Traces locates the receiver of the spans of workflows.
+	Traces traces.Config
 	// Observe disables automatic recoveries on this node. It still carries out operator requests.
 	Observe bool
 	// Failpoint lets tests crash this node at a chosen point in a workflow. It is nil in
@@ -98,6 +100,9 @@ func (c Config) Validate() error {
 	}
 	if err := (storage.Config{URL: c.BinlogURL}).Validate(); err != nil {
 		return errcode.Wrap(errcode.BadConfig, err, "storage of merged binlogs")
+	}
+	if err := c.Traces.Validate(); err != nil {
+		return errcode.New(errcode.BadConfig, err.Error())
 	}
 	return c.Security.Validate(c.Listen)
 }
@@ -168,9 +173,14 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	}
 	dialer := discovery.NewDialer(security.Node)
 	defer dialer.Close()
+	exporter, err := traces.Open(ctx, cfg.Traces, "control", log)
+	if err != nil {
+		return err
+	}
+	defer exporter.Close()
 	o, err := newOrchestrator(cfg, identity{
-		transport: security.Node,
-		name:      name, address: security.Node.Advertise(ln.Addr().String()),
+		transport: security.Node, traces: exporter,
+		name: name, address: security.Node.Advertise(ln.Addr().String()),
 		hooks:    hooks.New(hookConfig, name, log),
 		accounts: creds, cluster: func() string { return guard.Header().Cluster },
 	}, tp, dialer, log)

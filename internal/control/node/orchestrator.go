@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
@@ -69,6 +70,7 @@ type orchestrator struct {
 
 // identity holds the identity and settings of this control node.
 type identity struct {
+	traces *traces.Exporter
 	// transport has the certificate with which this node calls others.
 	transport     *transport.Node
 	name, address string
@@ -106,8 +108,8 @@ func newOrchestrator(
 	runner := run.Config{
 		Topo: tp, Owner: n.name, ShouldTakeOver: o.shouldTakeOver,
 		Kinds:  slices.Concat(kinds, o.backups.Kinds(), []run.Kind{&o.suggestions, &o.restores}),
-		Sealer: n.accounts.Sealer(),
-		Admit:  o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
+		Sealer: n.accounts.Sealer(), Traces: n.traces,
+		Admit: o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
 	}
 	addCrashes(&runner)
 	o.workflows, err = run.New(runner)

@@ -6,10 +6,10 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -20,7 +20,7 @@ func (b *Backend) Commit() error {
 	if b.Tx.KeepsSnapshot() {
 		return nil
 	}
-	var spans []tracing.ShardSpan
+	var spans []traces.Span
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() {
 			// The visit counts for the digest even if the statement is not traced.
@@ -259,7 +259,8 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 	list := make([]txn.Participant, len(writers))
 	for i, p := range writers {
 		list[i] = txn.Participant{Keyspace: p.shard.Keyspace.Name, Shard: p.shard.Name, Term: p.shard.Term,
-			Conn: p.Conn, Written: p.footprint, BeforeDecision: b.Tx.countArrivalsSQL(p), Vacates: p.vacated}
+			Conn: p.Conn, Written: p.footprint, BeforeDecision: b.Tx.countArrivalsSQL(p), Vacates: p.vacated,
+			Trace: b.Visits.Span}
 		// The coordinator is never replayed.
 		if i > 0 {
 			if err := b.setRedo(&list[i], p); err != nil {

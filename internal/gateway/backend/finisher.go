@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
@@ -254,6 +255,11 @@ func (r *Statement) scratchConn(ctx context.Context, to Target, connect connecto
 
 func (f *finisher) Workspace() *gather.Workspace { return f.space }
 func (f *finisher) Quota() *gather.Quota         { return f.quota }
+
+// StartSpan implements exec.Finisher.
+func (f *finisher) StartSpan(operation string) traces.Span {
+	return f.r.b.Visits.Span.Shard(operation, f.shard)
+}
 
 // DescribingStatement returns a Statement that only derives column types from the query in p.
 func (b *Backend) DescribingStatement(snap *discovery.Snapshot, p *plan.Plan) *Statement {

@@ -6,12 +6,12 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 )
@@ -69,7 +69,7 @@ type shardQuery struct {
 	ctx   context.Context
 	q     exec.Query
 	shard *discovery.Shard
-	span  tracing.ShardSpan
+	span  traces.Span
 	err   error // of sending
 
 	call    *definerCall // nil if the caller's privileges suffice

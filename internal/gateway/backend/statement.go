@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
@@ -21,7 +22,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -566,7 +566,7 @@ type shardRows struct {
 	conn *pool.Conn
 	// done releases the connection and returns the error for the client.
 	done   func(error) error
-	span   tracing.ShardSpan
+	span   traces.Span
 	closed bool
 }
 

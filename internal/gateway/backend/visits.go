@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 )
@@ -21,7 +22,7 @@ const maxScanned = 16
 
 // Begin records an operation on a shard. The caller must end the span. It is safe for concurrent
 // use.
-func (v *Visits) Begin(operation string, sh *discovery.Shard) tracing.ShardSpan {
+func (v *Visits) Begin(operation string, sh *discovery.Shard) traces.Span {
 	v.mu.Lock()
 	// Scanning a short list needs no allocation. The map keeps a large scatter from being
 	// quadratic.

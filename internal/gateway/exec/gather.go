@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/spill"
@@ -28,6 +29,8 @@ import (
 type Finisher interface {
 	Workspace() *gather.Workspace
 	Quota() *gather.Quota
+	// StartSpan traces an operation on the connection's shard.
+	StartSpan(operation string) traces.Span
 	// Final runs the client's query. rename is applied to its warnings. If found is not nil,
 	// closing the rows stores FOUND_ROWS() in it.
 	Final(ctx context.Context, sql []byte, rename func(string) string, found *uint64) (Rows, error)
@@ -248,7 +251,10 @@ func (g *Gathering) loadFiltered(ctx context.Context, i int, filters []*keyList,
 		if err := g.finisher.Quota().Add(loaded.rows, loaded.bytes); err != nil {
 			return err
 		}
-		if err := workspace.Copy(ctx, table, loaded.table, loaded.rows); err != nil {
+		span := g.finisher.StartSpan("copy temporary table")
+		err := workspace.Copy(ctx, table, loaded.table, loaded.rows)
+		span.End(err != nil)
+		if err != nil {
 			return err
 		}
 		loaded.table = table
@@ -382,7 +388,9 @@ func (g *Gathering) fetchThenAdd(
 func (g *Gathering) storeRows(
 	ctx context.Context, table *gather.Table, sources int,
 	read func(add func(source int, row [][]byte) error) (fetched, error),
-) (loadedTable, error) {
+) (_ loadedTable, err error) {
+	span := g.finisher.StartSpan("load temporary table")
+	defer func() { span.End(err != nil && !errors.Is(err, errCapped)) }()
 	workspace := g.finisher.Workspace()
 	quota := g.finisher.Quota()
 	reserve := g.executor.memory.limits.Reserve

@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
@@ -67,6 +68,7 @@ type finisher struct {
 
 func (f *finisher) Workspace() *gather.Workspace { return f.space }
 func (f *finisher) Quota() *gather.Quota         { return f.quota }
+func (f *finisher) StartSpan(string) traces.Span { return traces.Span{} }
 
 func (f *finisher) Describe(ctx context.Context, sql []byte) ([]gather.Column, error) {
 	return f.space.Describe(ctx, sql)

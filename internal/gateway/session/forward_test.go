@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
@@ -296,7 +297,7 @@ func startGateway(t testing.TB, server func(testing.TB) string) (string, *topo.T
 	}
 	// The allocation tests also cover a rule that matches, and tracing that samples nothing.
 	sh.Rules.Load([]*topov1.QueryRule{{Name: new("r"), User: new("root"), MaxConcurrency: new(uint32(1000))}}, log)
-	tracer, err := tracing.Open(ctx, "http://127.0.0.1:1", 0, log)
+	tracer, err := tracing.Open(ctx, traces.Config{Endpoint: "http://127.0.0.1:1"}, 0, log)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,5 +1,6 @@
-// Package tracing exports OpenTelemetry traces of a gateway's statements over OTLP/gRPC. A
-// statement's span has a child for each query on a shard. Spans contain no literals.
+// Package tracing creates the OpenTelemetry traces of a gateway's statements. A statement's span
+// has a child for each query on a shard, each temporary table of a gather, and each step of an
+// atomic commit. Spans contain no literals.
 //
 // A statement continues the trace in a comment such as /*traceparent='00-...-...-01'*/. The value
 // is that of W3C Trace Context, and the comment has the format of sqlcommenter.
@@ -8,91 +9,43 @@ package tracing
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"strconv"
 	"strings"
-	"time"
 
 	"go.opentelemetry.io/otel/attribute"
-	"go.opentelemetry.io/otel/codes"
-	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracegrpc"
 	"go.opentelemetry.io/otel/propagation"
-	"go.opentelemetry.io/otel/sdk/resource"
-	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/trace"
-	"golang.org/x/time/rate"
 
-	"github.com/pelorusdb/pelorus/internal/base/version"
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-const (
-	// The exporter drops spans instead of delaying statements when its queue is full.
-	maxQueuedSpans = 8192
-	batchDelay     = time.Second
-	flushTimeout   = 3 * time.Second
-)
-
 // Tracer creates the spans of statements. A nil Tracer traces nothing. It is safe for concurrent
 // use.
 type Tracer struct {
-	provider *sdktrace.TracerProvider
-	tracer   trace.Tracer
+	exporter *traces.Exporter
 	rate     float64
 }
 
-// Open returns a Tracer that exports to an http:// or https:// URL, or nil if url is empty. rate is
-// the fraction of the statements without a traceparent that it traces. It does not wait for a
-// connection. The exporter also reads the OTEL_EXPORTER_OTLP_* environment variables.
-func Open(ctx context.Context, url string, rate float64, log *slog.Logger) (*Tracer, error) {
-	if url == "" {
-		return nil, nil
+// Open returns a Tracer, or nil if tracing is off. rate is the fraction of the statements without a
+// traceparent that it traces.
+func Open(ctx context.Context, cfg traces.Config, rate float64, log *slog.Logger) (*Tracer, error) {
+	exporter, err := traces.Open(ctx, cfg, "gateway", log)
+	if exporter == nil {
+		return nil, err
 	}
-	exporter, err := otlptracegrpc.New(ctx, otlptracegrpc.WithEndpointURL(url))
-	if err != nil {
-		return nil, fmt.Errorf("create the trace exporter: %w", err)
-	}
-	res, err := resource.New(ctx, resource.WithAttributes(attribute.String("service.name", "pelorus-gateway"),
-		attribute.String("service.version", version.Version)), resource.WithHost(), resource.WithFromEnv())
-	if err != nil {
-		log.Warn("some trace resource attributes are missing", "error", err)
-	}
-	provider := sdktrace.NewTracerProvider(sdktrace.WithResource(res), sdktrace.WithSampler(sdktrace.AlwaysSample()),
-		sdktrace.WithBatcher(newLoggingExporter(exporter, log), sdktrace.WithMaxQueueSize(maxQueuedSpans),
-			sdktrace.WithBatchTimeout(batchDelay)))
-	return &Tracer{provider: provider, tracer: provider.Tracer("pelorus/gateway"), rate: rate}, nil
+	return &Tracer{exporter: exporter, rate: rate}, nil
 }
 
-// loggingExporter reports failures in the process log, at most once a minute.
-type loggingExporter struct {
-	sdktrace.SpanExporter
-	log       *slog.Logger
-	sometimes *rate.Sometimes
-}
-
-func newLoggingExporter(e sdktrace.SpanExporter, log *slog.Logger) loggingExporter {
-	return loggingExporter{e, log, &rate.Sometimes{Interval: time.Minute}}
-}
-
-// ExportSpans implements sdktrace.SpanExporter.
-func (e loggingExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
-	if err := e.SpanExporter.ExportSpans(ctx, spans); err != nil {
-		e.sometimes.Do(func() { e.log.Warn("cannot export traces; check --otlp-endpoint", "error", err) })
-	}
-	return nil
-}
-
-// Close exports the remaining spans, for up to three seconds.
+// Close exports the remaining spans.
 func (t *Tracer) Close() {
 	if t != nil {
-		ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
-		defer cancel()
-		_ = t.provider.Shutdown(ctx) // the spans are then lost
+		t.exporter.Close()
 	}
 }
 
@@ -119,8 +72,8 @@ func (t *Tracer) Start(sql []byte, slots []parse.Slot) *Span {
 	if !trace.SpanContextFromContext(ctx).IsValid() && rand.Float64() >= t.rate {
 		return nil
 	}
-	s := &Span{tracer: t.tracer}
-	s.ctx, s.span = t.tracer.Start(ctx, "statement", trace.WithSpanKind(trace.SpanKindServer))
+	s := &Span{tracer: t.exporter}
+	s.ctx, s.span = t.exporter.Start(ctx, "statement", trace.WithSpanKind(trace.SpanKindServer))
 	return s
 }
 
@@ -158,31 +111,25 @@ func (s *Span) End(st *digests.Statement) {
 	if st.Errno != 0 {
 		s.span.SetAttributes(attribute.String("db.response.status_code", strconv.Itoa(int(st.Errno))))
 	}
-	ShardSpan{s.span}.End(st.Errno != 0)
+	traces.Span{Span: s.span}.End(st.Errno != 0)
 	st.TraceID = s.span.SpanContext().TraceID().String()
 }
 
-// ShardSpan is the span of a query on a shard. The zero value records nothing.
-type ShardSpan struct{ span trace.Span }
-
 // Shard starts a child span for an operation, such as "query". It is safe for concurrent use.
-func (s *Span) Shard(operation string, sh *discovery.Shard) ShardSpan {
+func (s *Span) Shard(operation string, sh *discovery.Shard) traces.Span {
 	if s == nil {
-		return ShardSpan{}
+		return traces.Span{}
 	}
-	_, span := s.tracer.Start(s.ctx, operation+" "+sh.Keyspace.Name+"/"+sh.Name,
-		trace.WithSpanKind(trace.SpanKindClient), trace.WithAttributes(
-			attribute.String("pelorus.keyspace", sh.Keyspace.Name), attribute.String("pelorus.shard", sh.Name)))
-	return ShardSpan{span}
+	return s.On(operation, sh.Keyspace.Name, sh.Name)
 }
 
-// End completes the span. It records no message, because that could quote data.
-func (s ShardSpan) End(failed bool) {
-	if s.span == nil {
-		return
+// On is Shard for a caller that has only the names.
+func (s *Span) On(operation, keyspace, shard string) traces.Span {
+	if s == nil {
+		return traces.Span{}
 	}
-	if failed {
-		s.span.SetStatus(codes.Error, "")
-	}
-	s.span.End()
+	_, span := s.tracer.Start(s.ctx, operation+" "+keyspace+"/"+shard,
+		trace.WithSpanKind(trace.SpanKindClient), trace.WithAttributes(
+			attribute.String("pelorus.keyspace", keyspace), attribute.String("pelorus.shard", shard)))
+	return traces.Span{Span: span}
 }

@@ -18,10 +18,12 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/clock"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
@@ -70,12 +72,19 @@ type Participant struct {
 	// Primary waits until the shard has a primary and returns its pool. It is called only after the
 	// shard has failed to confirm its commit. If it is nil, the commit stays in doubt.
 	Primary func(ctx context.Context) (*pool.Pool, error)
+	// Trace gets a child for each step of the commit on this shard. It may be nil.
+	Trace *tracing.Span
 
-	manifest *redo.Manifest // of the parts that have been sent
-	hold     *hold          // set while the connection waits for the decision
+	manifest  *redo.Manifest // of the parts that have been sent
+	hold      *hold          // set while the connection waits for the decision
+	finishing traces.Span
 }
 
 func (p *Participant) name() string { return p.Keyspace + "/" + p.Shard }
+
+func (p *Participant) startSpan(step string) traces.Span {
+	return p.Trace.On(step, p.Keyspace, p.Shard)
+}
 
 // ErrInDoubt is wrapped in the error when the transaction's outcome is not known yet. Recovery
 // resolves it.
@@ -310,7 +319,10 @@ func (c *Committer) prepare(ctx context.Context, id string, parts []Participant,
 				}
 			}
 		}
-		if err := c.saver.save(ctx, p.Conn.Pool(), &r); err != nil {
+		span := p.startSpan("save record")
+		err := c.saver.save(ctx, p.Conn.Pool(), &r)
+		span.End(err != nil)
+		if err != nil {
 			return prepareError(p, err)
 		}
 		c.failpoint("saved")
@@ -327,7 +339,9 @@ func (c *Committer) prepare(ctx context.Context, id string, parts []Participant,
 				return err
 			}
 		}
+		span := p.startSpan("prepare")
 		ok, err := c.lockRecord(ctx, p, id)
+		span.End(err != nil)
 		if err != nil {
 			return prepareError(p, err)
 		}
@@ -418,7 +432,9 @@ func (c *Committer) decide(ctx context.Context, id string, parts []Participant) 
 	if err := conn.Wire().CheckIdle(); err != nil {
 		return false, err
 	}
+	span := parts[0].startSpan("decide")
 	_, err = conn.Exec(ctx, steps(conn).Commit(id, participantNames(parts)))
+	span.End(err != nil)
 	return err != nil && route.IsCommitInDoubt(err), decideError(err)
 }
 
@@ -435,8 +451,12 @@ func (c *Committer) finish(ctx context.Context, id string, parts []Participant) 
 	if c.hooks.has(LoseParticipants) {
 		abandon(parts)
 	}
+	for i := range parts {
+		parts[i].finishing = parts[i].startSpan("finish")
+	}
 	for i, err := range end(ctx, id, parts, redo.Commit) {
 		p := &parts[i]
+		p.finishing.End(err != nil)
 		if err != nil {
 			c.log.Warn("participant failed to commit after the commit decision; leaving it to recovery", "txn", id,
 				"shard", p.name(), "error", err)

@@ -10,12 +10,14 @@ import (
 	"slices"
 	"time"
 
+	"go.opentelemetry.io/otel/attribute"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/base/obs"
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -440,7 +442,9 @@ func (d *driver) await(
 // node.
 func (d *driver) attempt(ctx, locked context.Context, step Step, run workflow.Run, work *Work) (out workflow.Outcome) {
 	out.Run = run
+	span := d.startSpan(step, run, work.record)
 	err := d.call(ctx, step, run, work)
+	span.End(err != nil)
 	if err == nil {
 		return out
 	}
@@ -464,6 +468,18 @@ func (d *driver) attempt(ctx, locked context.Context, step Step, run workflow.Ru
 		out.Happened = d.checkDone(checkCtx, step, work)
 	}
 	return out
+}
+
+// startSpan puts all steps of a workflow into one trace, on whichever nodes they run.
+func (d *driver) startSpan(step Step, run workflow.Run, w *workflowv1.Workflow) traces.Span {
+	name := w.GetKind() + ": " + step.Name
+	if run.Rollback {
+		name = w.GetKind() + ": roll back " + step.Name
+	}
+	// A later workflow can have the same ID.
+	key := fmt.Sprint(w.GetId(), " ", w.GetCreatedAt().AsTime().UnixNano())
+	return d.r.cfg.Traces.StartIn(key, name,
+		attribute.String("pelorus.workflow", w.GetId()), attribute.Int("pelorus.attempt", int(run.Attempt)))
 }
 
 func (d *driver) call(ctx context.Context, step Step, run workflow.Run, work *Work) (err error) {

@@ -12,6 +12,7 @@ import (
 
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/obs"
+	"github.com/pelorusdb/pelorus/internal/base/traces"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -59,6 +60,8 @@ type Config struct {
 	// Sealer encrypts the row values in errors, results and checkpoints, so that the journal has
 	// none. Without it they are left out of errors and results.
 	Sealer rowdata.Sealer
+	// Traces gets a span for each attempt of a step. It may be nil.
+	Traces *traces.Exporter
 	// LockTTL, PollInterval and MaxActive use their defaults if they are zero.
 	LockTTL      time.Duration
 	PollInterval time.Duration
