@@ -6,7 +6,7 @@ const control = { target: `http://${process.env.PELORUS_CONTROL ?? "127.0.0.1:15
 
 export default defineConfig({
   resolve: { alias: { "@api": `${import.meta.dirname}/gen/pelorus` } },
-  server: { proxy: { "/pelorus.": control, "/audit": control } },
+  server: { proxy: { "/pelorus.": control, "/audit": control, "/login": control } },
   build: {
     outDir: "build",
     assetsInlineLimit: 0,

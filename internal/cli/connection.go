@@ -43,10 +43,21 @@ func (a controlHTTP) Do(r *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
+	// Without a token, the caller may have a certificate, which a login must not override.
+	if token == "" && a.Cert == "" && a.isPrivate(client, r.URL) {
+		token = a.savedToken(r.Context())
+	}
 	if token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
 	return client.Do(r)
+}
+
+// isPrivate reports whether a token may be sent with a client from credentials. Only the default
+// client can use plain HTTP. The prefix http:// allows that beyond loopback.
+func (a controlHTTP) isPrivate(client *http.Client, u *url.URL) bool {
+	usesTLS := client != http.DefaultClient || u.Scheme == "https"
+	return usesTLS || transport.IsLoopback(u.Host) || strings.HasPrefix(a.ControlAddr, "http://")
 }
 
 // credentials uses the flags and the environment, and else the files of a running local cluster or
@@ -75,11 +86,8 @@ func (a controlHTTP) credentials(u *url.URL) (*http.Client, string, error) {
 		return c.client, token, err
 	}
 	if ca == "" && a.Cert == "" && u.Scheme != "https" {
-		if token != "" && !transport.IsLoopback(u.Host) && !strings.HasPrefix(a.ControlAddr, "http://") {
-			return nil, "",
-				fmt.Errorf(
-					"refusing to send the token without TLS: set --control-ca or PELORUS_CA, or use "+
-						"--control http://%s", u.Host)
+		if token != "" && !a.isPrivate(http.DefaultClient, u) {
+			return nil, "", errWithoutTLS(u)
 		}
 		return http.DefaultClient, token, nil // not cached: a local control node may be restarting
 	}
@@ -92,6 +100,11 @@ func (a controlHTTP) credentials(u *url.URL) (*http.Client, string, error) {
 	}
 	c.client, c.token = transport.Dialer{Node: node, Role: certs.Control, External: true}.Client(), token
 	return c.client, c.token, nil
+}
+
+func errWithoutTLS(u *url.URL) error {
+	return fmt.Errorf("refusing to send the token without TLS: set --control-ca or PELORUS_CA, or use "+
+		"--control http://%s", u.Host)
 }
 
 func (a *app) envCommand() *cobra.Command {

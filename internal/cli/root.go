@@ -125,7 +125,8 @@ func (a *app) addCommands(root *cobra.Command) {
 		group("cluster", "Monitor the cluster, follow rollouts and upgrades, and save its state",
 			a.topCommand(), a.specCommand(), a.upgradeCommand(), a.supportBundleCommand(), topology),
 		group("security", "Manage certificates, internal passwords, API tokens and the audit log",
-			a.certsCommand(), a.credentialsCommand(), a.tokenCommand(), a.auditCommand()))
+			a.certsCommand(), a.credentialsCommand(), a.tokenCommand(), a.auditCommand(),
+			a.loginCommand(), a.logoutCommand()))
 	task("Manage the parts by hand", a.keyspaceCommand(), a.shardCommand(), a.tabletCommand(),
 		group("run", "Run a server process in the foreground",
 			a.gatewayCommand(), a.tabletRole(), a.controlCommand(), a.topoCommand(), a.hostRun()))

@@ -241,6 +241,7 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewConsoleServiceHandler(consoleService{s}, opts...))
 	mount(s.hostHandler(opts))
 	web.Register(mux)
+	access.NewLogin(s.Security.Node, s.Security.Tokens, s.Security.Audit).Register(mux)
 	mount("GET /audit", http.HandlerFunc(s.listAudit))
 	mount("GET /security", s.Security.Node.ReportHandler())
 	mount("GET /diagnostics", s.reporter())

@@ -126,6 +126,27 @@ const scenarios = {
     await page.getByText("Only an admin can see the audit log").waitFor(); // the address was kept
   },
 
+  async singleSignOn() {
+    await ask("confirm interns");
+    await button("Use single sign-on").click();
+    await page.getByRole("alert").getByText("is mapped to a role").waitFor();
+    await ask("confirm");
+    await button("Use single sign-on").click();
+    await page.getByRole("status").getByText("WDJB-MJHT").waitFor();
+    await screenshot("code");
+    await ask("confirm dba");
+    await page.getByText("oidc/ann").waitFor();
+    // Each refresh token works once, so the later renewals need the tokens of the earlier ones.
+    const issued = Number(await ask("issued"));
+    for (let polls = 0; Number(await ask("issued")) < issued + 2; polls++) {
+      assert(polls < 180, "the token is not renewed");
+      await page.waitForTimeout(500);
+    }
+    await button("Sign out").click();
+    await heading("Sign in to Pelorus");
+    assert.equal(await page.evaluate(() => sessionStorage.length), 0, "a token has remained");
+  },
+
   async blocker() {
     await page.setViewportSize({ width: 1280, height: 800 });
     const notice = page.getByRole("link", { name: "2 sessions are waiting for locks" });

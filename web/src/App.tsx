@@ -6,6 +6,7 @@ import { Unplug } from "lucide-react";
 import { useMemo, useState } from "react";
 import { call, codeOf, hasToken, messageOf, setToken } from "./api";
 import icon from "./icon.svg";
+import { canLogIn, logIn, type LoginStart, renewLogin } from "./login";
 import { SessionContext } from "./session";
 import { Shell } from "./Shell";
 import { Empty, Notice } from "./ui/basics";
@@ -16,7 +17,10 @@ const refused = (error: unknown) => !!error && [Code.Unauthenticated, Code.Permi
 export function App() {
   const { data, error, dataUpdatedAt } = useQuery({
     queryKey: ["session"],
-    queryFn: ({ signal }) => call(ConsoleService.method.getSession, {}, { signal, timeoutMs: 12_000 }),
+    async queryFn({ signal }) {
+      await renewLogin();
+      return call(ConsoleService.method.getSession, {}, { signal, timeoutMs: 12_000 });
+    },
     refetchInterval: (query) => (refused(query.state.error) ? false : 3000),
     refetchOnWindowFocus: (query) => !refused(query.state.error),
   });
@@ -75,6 +79,7 @@ function SignIn({ reason }: { reason?: string }) {
         {!isSecureContext && (
           <Notice tone="warn">This connection is not encrypted. Use https, or the token can be read in transit.</Notice>
         )}
+        <SingleSignOn />
         <PasswordInput
           label="API token or OIDC ID token"
           placeholder="plr_…"
@@ -92,5 +97,35 @@ function SignIn({ reason }: { reason?: string }) {
         </p>
       </form>
     </main>
+  );
+}
+
+function SingleSignOn() {
+  const available = useQuery({ queryKey: ["login"], queryFn: canLogIn });
+  const [start, setStart] = useState<LoginStart>();
+  const attempt = useMutation({
+    mutationFn: () => logIn(setStart),
+    onSuccess: () => location.reload(), // discards what the previous user had loaded
+    onError: () => setStart(undefined),
+  });
+  if (start) {
+    return (
+      <p role="status">
+        Open{" "}
+        <a href={start.verification_uri} target="_blank" rel="noreferrer">
+          {start.verification_uri}
+        </a>{" "}
+        and enter the code <code>{start.user_code}</code>. This page then signs you in.
+      </p>
+    );
+  }
+  if (!available.data) return null;
+  return (
+    <>
+      {attempt.error && <Notice tone="bad">{attempt.error.message}</Notice>}
+      <Button variant="default" loading={attempt.isPending} onClick={() => attempt.mutate()}>
+        Use single sign-on
+      </Button>
+    </>
   );
 }

@@ -7,10 +7,13 @@ import { keepPreviousData, QueryClient, useQuery } from "@tanstack/react-query";
 // The token is in sessionStorage, which belongs to one tab and one origin. A cookie would be sent to
 // every port of the host.
 const tokenKey = "pelorus.token";
+/** Holds what renews the token of a single sign-on. */
+export const renewalKey = "pelorus.renewal";
 
 export const hasToken = () => sessionStorage.getItem(tokenKey) !== null;
 
 export function setToken(token: string | null) {
+  sessionStorage.removeItem(renewalKey);
   if (token === null) sessionStorage.removeItem(tokenKey);
   else sessionStorage.setItem(tokenKey, token);
 }

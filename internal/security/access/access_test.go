@@ -372,3 +372,19 @@ func FuzzParseFile(f *testing.F) {
 		}
 	})
 }
+
+func TestLoginRequiresTLS(t *testing.T) {
+	_, tokens := openFile(t, func(f *File) {
+		f.OIDC = &OIDC{Issuer: "http://127.0.0.1:1", Audience: "a", Roles: map[string]certs.Role{"dba": certs.Admin}}
+	})
+	node := certstest.Node(t, certstest.Issue(t, certstest.NewCA(t), "127.0.0.1"), certs.Control)
+	mux := http.NewServeMux()
+	NewLogin(node, tokens, nil).Register(mux)
+	for _, path := range []string{"/login/start", "/login/token"} {
+		w := httptest.NewRecorder()
+		mux.ServeHTTP(w, httptest.NewRequest(http.MethodPost, "http://localhost"+path, strings.NewReader("{}")))
+		if w.Code != http.StatusBadRequest || !strings.Contains(w.Body.String(), "requires TLS") {
+			t.Errorf("%s: status %d, %s", path, w.Code, w.Body)
+		}
+	}
+}

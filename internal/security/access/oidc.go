@@ -38,6 +38,8 @@ type OIDC struct {
 	RolesClaim string `yaml:"roles_claim,omitempty"`
 	// Roles maps values of RolesClaim to roles. The most privileged match applies.
 	Roles map[string]certs.Role `yaml:"roles"`
+	// Scopes are those that a Login requests besides "openid".
+	Scopes []string `yaml:"scopes,omitempty"`
 }
 
 func isSafeURL(u *url.URL) bool {
@@ -72,6 +74,8 @@ type provider struct {
 type verifier struct {
 	*oidc.IDTokenVerifier
 	created time.Time
+	// deviceURL is empty if the issuer lacks the device flow.
+	deviceURL, tokenURL string
 }
 
 func newProvider(cfg OIDC) (*provider, error) {
@@ -104,22 +108,32 @@ func (p *provider) RoundTrip(r *http.Request) (*http.Response, error) {
 	return p.http.RoundTrip(r)
 }
 
-func (p *provider) authenticate(ctx context.Context, raw string) (none certs.Identity, _ error) {
-	// A verifier caches the issuer's keys, so replacing it drops those that were withdrawn.
+// current returns the verifier. It caches the issuer's keys, so replacing it drops those that were
+// withdrawn.
+func (p *provider) current() (*verifier, error) {
 	if v := p.verifier.Load(); v == nil || time.Since(v.created) > keysMaxAge {
 		if _, err, _ := p.discovery.Do("", func() (any, error) { return nil, p.discover() }); err != nil {
-			return none, fmt.Errorf("contact the OIDC issuer: %w", err)
+			return nil, fmt.Errorf("contact the OIDC issuer: %w", err)
 		}
 	}
-	token, err := p.verifier.Load().Verify(ctx, raw)
+	return p.verifier.Load(), nil
+}
+
+func (p *provider) authenticate(ctx context.Context, raw string) (none certs.Identity, expires time.Time, _ error) {
+	v, err := p.current()
 	if err != nil {
-		return none, fmt.Errorf("the ID token is not accepted: %w", err)
+		return none, expires, err
+	}
+	token, err := v.Verify(ctx, raw)
+	if err != nil {
+		return none, expires, fmt.Errorf("the ID token is not accepted: %w", err)
 	}
 	var claims map[string]any
 	if err := token.Claims(&claims); err != nil {
-		return none, fmt.Errorf("the ID token is not accepted: %w", err)
+		return none, expires, fmt.Errorf("the ID token is not accepted: %w", err)
 	}
-	return p.cfg.identity(claims)
+	id, err := p.cfg.identity(claims)
+	return id, token.Expiry, err
 }
 
 func (p *provider) discover() error {
@@ -127,7 +141,10 @@ func (p *provider) discover() error {
 	ctx := oidc.ClientContext(context.Background(), &http.Client{Transport: p, Timeout: issuerTimeout})
 	issuer, err := oidc.NewProvider(ctx, p.cfg.Issuer)
 	if err == nil {
-		p.verifier.Store(&verifier{issuer.Verifier(&oidc.Config{ClientID: p.cfg.Audience}), time.Now()})
+		p.verifier.Store(&verifier{
+			IDTokenVerifier: issuer.Verifier(&oidc.Config{ClientID: p.cfg.Audience}), created: time.Now(),
+			deviceURL: issuer.Endpoint().DeviceAuthURL, tokenURL: issuer.Endpoint().TokenURL,
+		})
 	}
 	return err
 }

@@ -69,6 +69,7 @@ func ControlRules() Rules {
 	r["/support-bundle"] = allow(certs.Admin) // logs contain the audit entries
 	r["/host-logs"] = quiet(certs.Host)
 	r["/"] = Rule{Public: true}
+	r.add("", Rule{Public: true}, "/login /login/start /login/token") // see Login
 	r.add("/console/", Rule{Public: true}, "app.js app.css icon.svg licenses.txt")
 	for _, s := range []struct{ service, viewer, operator, admin string }{{
 		service: "Cluster",

@@ -94,9 +94,22 @@ func (t *Tokens) authenticate(ctx context.Context, token string) (certs.Identity
 	}
 	// Other tokens must not cause requests to the issuer.
 	if ids.provider != nil && isIDToken(token) {
-		return ids.provider.authenticate(ctx, token)
+		id, _, err := ids.provider.authenticate(ctx, token)
+		return id, err
 	}
 	return certs.Identity{}, errBadToken
+}
+
+// provider returns nil if t is nil, its files are invalid, or they name no issuer.
+func (t *Tokens) provider() *provider {
+	if t == nil {
+		return nil
+	}
+	ids, err := t.files.Current()
+	if err != nil {
+		return nil
+	}
+	return ids.provider
 }
 
 // isIDToken reports whether a token has the three parts of a JWT.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -22,6 +23,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/control/web"
+	"github.com/pelorusdb/pelorus/internal/security/access"
+	"github.com/pelorusdb/pelorus/internal/security/access/accesstest"
 )
 
 const fakeShards = 1000
@@ -37,6 +40,28 @@ func TestRareStates(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	runScenario(t, "rareStates", startFake(t), nil)
 	runScenario(t, "failedRollout", startFake(t), nil)
+}
+
+func TestSingleSignOn(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	issuer := accesstest.NewIssuer(t)
+	mux := http.NewServeMux()
+	web.Register(mux)
+	access.NewLogin(nil, issuer.Tokens, nil).Register(mux)
+	const session = controlv1connect.ConsoleServiceGetSessionProcedure
+	mux.Handle(session, connect.NewUnaryHandlerSimple(session,
+		func(ctx context.Context, _ *emptypb.Empty) (*controlv1.GetSessionResponse, error) {
+			caller := access.Caller(ctx)
+			return &controlv1.GetSessionResponse{Name: &caller.Name, Role: new(string(caller.Role))}, nil
+		}))
+	srv := httptest.NewServer(access.NewGuard(nil, access.ControlRules(), issuer.Tokens, nil).Wrap(mux))
+	defer srv.Close()
+	runScenario(t, "singleSignOn", srv.URL, func(words []string) string {
+		if words[0] == "confirm" {
+			issuer.Confirm(strings.Join(words[1:], ""))
+		}
+		return fmt.Sprint(issuer.Issued())
+	})
 }
 
 // startFake serves the real console with a fake API, and returns its URL. Other calls fail.

@@ -207,7 +207,7 @@ func (fx *fixture) checkRoutes() {
 		fx.clients = nil
 	}()
 	const public = `^/(healthz|health|metrics|console/(app.js|app.css|icon.svg|licenses.txt))?$` +
-		`|HostService/(GetTrust|JoinHost)$`
+		`|^/login(/start|/token)?$|HostService/(GetTrust|JoinHost)$`
 	const kv = `^/etcdserverpb.(KV/(Range|Txn)|Watch/Watch|Lease/Lease(Grant|Revoke|KeepAlive|TimeToLive))$`
 	const viewer = `^/pelorus.control.*/(Get|List|RunDoctor|ExplainQuery)|/(ListHosts|GetActivity)$` +
 		`|/(ListRehearsals|GetRehearsal)$`
