@@ -180,7 +180,9 @@ func TestExpireEarlierClusters(t *testing.T) {
 		"unrelated":             {[]lifetime{old}, []lifetime{restored}, 9000, false, false},
 		"drill":                 {with(old, func(k *lifetime) { k.to = 5 }), []lifetime{restored}, 9000, true, false},
 		"no own backup":         {[]lifetime{old}, with(restored, func(k *lifetime) { k.backup = 0 }), 99, true, false},
-		"no retention":          {with(old, func(k *lifetime) { k.schedule = nil }), []lifetime{restored}, 99, true, false},
+		"no retention": {
+			with(old, func(k *lifetime) { k.schedule = nil }), []lifetime{restored}, 99, true, false,
+		},
 		"keyspace left out": {
 			append(with(old, func(k *lifetime) { k.name = "other" }), old), []lifetime{restored}, 99, true, false,
 		},
