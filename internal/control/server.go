@@ -123,7 +123,7 @@ type Server struct {
 	Counters *counters.Monitor
 
 	Parts
-	// Lags is the history that the console charts. The owner of the Server runs its Sample.
+	// Lags is the history that the console charts. The owner of the Server calls its Run.
 	Lags laghistory.History
 	// Binlogs has the merged binlogs. The owner of the Server calls its Run.
 	Binlogs  *binlogs.Service
@@ -241,6 +241,7 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewConsoleServiceHandler(consoleService{s}, opts...))
 	mount(s.hostHandler(opts))
 	web.Register(mux)
+	access.NewLogin(s.Security.Node, s.Security.Tokens, s.Security.Audit).Register(mux)
 	mount("GET /audit", http.HandlerFunc(s.listAudit))
 	mount("GET /security", s.Security.Node.ReportHandler())
 	mount("GET /diagnostics", s.reporter())

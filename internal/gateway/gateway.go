@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/audit"
 	"github.com/pelorusdb/pelorus/internal/base/obs"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
@@ -214,7 +215,7 @@ func (g *gateway) run(ctx context.Context) error {
 	}
 	defer g.shared.Backend.Committer.Close()
 	defer g.shared.Backend.Replicas.Close()
-	if g.shared.Tracer, err = tracing.Open(workCtx, g.cfg.OTLPEndpoint, g.cfg.TraceSampleRate, g.log); err != nil {
+	if g.shared.Tracer, err = tracing.Open(workCtx, g.cfg.Traces, g.cfg.TraceSampleRate, g.log); err != nil {
 		return err
 	}
 	defer g.shared.Tracer.Close()
@@ -241,6 +242,8 @@ func (g *gateway) run(ctx context.Context) error {
 	if err := g.clusterVersion.Join(ctx, register); err != nil {
 		return err
 	}
+	sighting := bus.Sighting{Name: gatewayName(addr), Release: version.Version, Cell: g.cfg.Cell}
+	wg.Go(func() { sighting.Keep(workCtx, g.topo) })
 	g.clock.Await(ctx)
 	g.ready.Store(true)
 	if g.cfg.ReusePort {
