@@ -32,8 +32,9 @@ func TestDeploying(t *testing.T) {
 		step("in place", ddlLog.altersInPlace)
 		step("one time and rounding", ddlLog.fillsAndRounds)
 		step("blocking", ddlLog.blocksOnRequest)
-		step("foreign keys", ddlLog.convertsKeysQuietly)
+		// In a database with remote foreign keys, more statements need a migration.
 		step("unsharded", ddlLog.altersUnsharded)
+		step("foreign keys", ddlLog.convertsKeysQuietly)
 		step("reshard", ddlLog.altersDuringReshard)
 	})
 }

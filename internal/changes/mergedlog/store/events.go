@@ -236,8 +236,10 @@ func (e *encoder) statementEvent(s *changev1.Statement, number uint64) (unsealed
 	if len(s.GetDatabase()) > maxNameBytes {
 		return unsealed{}, errLongName
 	}
-	// The shard's XID and its names of databases mean nothing in this log.
-	variables := event.SettingsEdit{AnyDatabase: true, XID: number}.Apply(s.GetStatusVariables())
+	// The shard's XID and its names of databases mean nothing in this log. Its demand for primary
+	// keys does not apply either, because consumers go without some keys while streams fill a table.
+	edit := event.SettingsEdit{AnyDatabase: true, XID: number, NoPrimaryKeyCheck: true}
+	variables := edit.Apply(s.GetStatusVariables())
 	query := queryEvent(s.GetThread(), s.GetDatabase(), variables, s.GetText())
 
 	// Servers log these with the database that they name, which need not exist at that point.

@@ -19,6 +19,8 @@ func ParseSettings(statusVariables []byte) Query {
 // SettingsEdit changes the session's settings in a QUERY event. The zero value changes nothing.
 type SettingsEdit struct {
 	NoForeignKeyChecks bool
+	// NoPrimaryKeyCheck turns sql_require_primary_key off, if the event has that variable.
+	NoPrimaryKeyCheck bool
 	// DefaultAutoIncrement makes auto_increment_increment and auto_increment_offset 1.
 	DefaultAutoIncrement bool
 	// TimeZone applies if the event has none.
@@ -57,6 +59,8 @@ func (e SettingsEdit) Apply(statusVariables []byte) (out []byte) {
 			out = append(out, code, tooManyDatabases)
 		case (code == varXID || code == varMariaXID) && e.XID != 0:
 			out = binary.LittleEndian.AppendUint64(append(out, code), e.XID)
+		case code == varPrimaryKey && e.NoPrimaryKeyCheck:
+			out = append(out, code, 0)
 		case code == varFlags && e.NoForeignKeyChecks:
 			out = append(out, variable...)
 			out[len(out)-1] |= noForeignKeyChecks >> 24 // the last byte is the highest
