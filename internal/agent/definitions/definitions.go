@@ -77,22 +77,26 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-// cleanUp drops the scratch database and account if they exist. The caller holds the token.
+// cleanUp drops the scratch databases and account if they exist. The caller holds the token.
 func (s *Service) cleanUp(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, cleanupInterval)
 	defer cancel()
-	found, err := s.db.Query(ctx, "SELECT 1 FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = "+
-		value.String(scratchDatabase))
-	if err != nil || len(found.Rows) == 0 { // the database is created first and dropped last
+	found, err := s.db.Query(ctx, "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME REGEXP "+
+		value.String("^"+scratchDatabase+"(_[0-9]+)?$")+" ORDER BY LENGTH(SCHEMA_NAME) DESC")
+	if err != nil || len(found.Rows) == 0 { // scratchDatabase is created first and dropped last
 		return err
+	}
+	var drops []string
+	for i := range found.Rows {
+		drops = append(drops, "DROP DATABASE IF EXISTS "+value.Ident(found.Text(i, 0)))
 	}
 	return s.db.Session(ctx, func(c *dba.Conn) error {
 		fl, _, err := flavor.Detect(c.Version())
 		if err != nil {
 			return err
 		}
-		return c.Exec(ctx, sessionSQL, fl.NoBinlog(), "SET foreign_key_checks = 0",
-			fl.DropAccount(flavor.Account{User: scratchAccount}), "DROP DATABASE IF EXISTS "+scratchDatabase)
+		return c.Exec(ctx, append([]string{sessionSQL, fl.NoBinlog(), "SET foreign_key_checks = 0",
+			fl.DropAccount(flavor.Account{User: scratchAccount})}, drops...)...)
 	})
 }
 
@@ -155,6 +159,17 @@ func (s *Service) normalize(
 	if err := errors.Join(s.cleanUp(ctx), createScratch(ctx, admin, fl, account)); err != nil {
 		return nil, fmt.Errorf("create the scratch database: %w", err)
 	}
+	others := standIns{
+		admin: admin, keyspace: s.keyspace, scratchOf: map[string]string{}, created: map[schemadiff.Foreign]bool{},
+	}
+	if others.first, err = s.database(ctx, ""); err != nil {
+		return nil, err
+	}
+	for i, st := range statements {
+		if statements[i].SQL, err = others.substitute(ctx, st.SQL, mode); err != nil {
+			return nil, err
+		}
+	}
 	restricted := dba.Open(s.db.As(account.User, account.Password))
 	defer restricted.Close()
 	if err := restricted.Session(ctx, func(c *dba.Conn) error {
@@ -162,7 +177,7 @@ func (s *Service) normalize(
 			"USE "+scratchDatabase); err != nil {
 			return err
 		}
-		return load(ctx, c, statements)
+		return load(ctx, c, statements, others.scratchOf)
 	}); err != nil {
 		return nil, err
 	}
@@ -170,6 +185,7 @@ func (s *Service) normalize(
 		return nil, err
 	}
 	for _, o := range out.Objects {
+		o.Create = []byte(schemadiff.WithRealDatabases(string(o.GetCreate()), others.scratchOf))
 		for _, st := range statements { // a dump defines each view twice
 			if st.Kind == o.GetKind() && st.Name == o.GetName() {
 				o.Source = &st.Source
@@ -212,8 +228,8 @@ func createScratch(ctx context.Context, admin *dba.Conn, fl *flavor.Flavor, acco
 }
 
 // load runs the statements. It repeats the views and triggers that fail, because a file may define
-// them before the objects that they use.
-func load(ctx context.Context, c *dba.Conn, statements []schemadiff.Statement) error {
+// them before the objects that they use. scratchOf is that of standIns.
+func load(ctx context.Context, c *dba.Conn, statements []schemadiff.Statement, scratchOf map[string]string) error {
 	for len(statements) > 0 {
 		var again []schemadiff.Statement
 		var errs []error // any of them may cause the others
@@ -226,8 +242,8 @@ func load(ctx context.Context, c *dba.Conn, statements []schemadiff.Statement) e
 				continue
 			}
 			// The account can read no keyspace, so the message quotes only the caller's own file.
-			err = fmt.Errorf("%w: line %d: %s", errFile, s.Line,
-				strings.ReplaceAll(rowdata.Reveal(err), scratchDatabase+".", ""))
+			message := schemadiff.WithRealDatabases(rowdata.Reveal(err), scratchOf)
+			err = fmt.Errorf("%w: line %d: %s", errFile, s.Line, strings.ReplaceAll(message, scratchDatabase+".", ""))
 			if s.Kind != schemadiff.View && s.Kind != schemadiff.Trigger {
 				return err
 			}

@@ -149,7 +149,7 @@ func TestOnServers(t *testing.T) {
 		fx.must(db.Exec(t.Context(), "SET GLOBAL read_only = 0", "SET GLOBAL log_bin_trust_function_creators = 1"))
 		for name, test := range map[string]func(fixture){
 			"isolation": fixture.isolation, "cases": fixture.cases, "random": fixture.random,
-			"engines": fixture.engines,
+			"engines": fixture.engines, "other databases": fixture.otherDatabases,
 		} {
 			t.Run(name, func(t *testing.T) { fx.T = t; test(fx) })
 		}
@@ -188,6 +188,50 @@ func (fx fixture) engines() {
 	fx.reset("CREATE TABLE t (a INT) ENGINE=InnoDB")
 	if sql, _ := fx.diff("CREATE TABLE t (a INT) ENGINE=MyISAM"); sql != nil {
 		fx.Errorf("got %s", sql)
+	}
+}
+
+// otherDatabases compares views that use the objects of other databases.
+func (fx fixture) otherDatabases() {
+	testenv.Require(fx.T, testenv.Full)
+	fx.must(fx.run("CREATE DATABASE crm", "CREATE DATABASE `old-crm`", "CREATE TABLE `old-crm`.t (a INT)",
+		"CREATE TABLE crm.t (a INT, s VARCHAR(9) CHARSET latin1, KEY k (a))", "INSERT INTO crm.t VALUES (1, 'x')",
+		"CREATE VIEW crm.v AS SELECT a, s, REPEAT(s, 900) AS wide, NULL AS nothing, NOW() AS at FROM crm.t",
+		"CREATE TABLE crm.calls (a INT)", "CREATE FUNCTION crm.Counted(x INT) RETURNS VARCHAR(9) CHARSET latin1 "+
+			"DETERMINISTIC BEGIN INSERT INTO crm.calls VALUES (x); RETURN '1'; END"))
+	const table = "CREATE TABLE t (a INT, s VARCHAR(9) CHARSET utf8mb4); CREATE VIEW v AS "
+	queries := []string{
+		"SELECT * FROM crm.t", "SELECT crm.t.* FROM crm.t FORCE INDEX (k)", "SELECT * FROM crm.v",
+		"SELECT crm.t.a + 1, (crm.t.s), CONCAT(x.s, crm.t.s) FROM crm.t JOIN t x ON x.s = crm.t.s",
+		"SELECT crm.a, CONCAT(crm.s, v.s) AS c FROM t AS crm JOIN crm.v USING (a)",
+		"SELECT crm.counted(a), CONCAT(crm.Counted(1), s) AS c FROM t",
+		"SELECT a, (SELECT MAX(a) FROM `old-crm`.t) FROM crm.t UNION SELECT a, 1 FROM crm.v",
+	}
+	if fx.mode.MariaDB {
+		fx.must(fx.run("CREATE SEQUENCE crm.ids"))
+		queries = append(queries, "SELECT NEXTVAL(crm.ids), NEXT VALUE FOR crm.ids AS n")
+	}
+	from := table + "SELECT 1"
+	for _, query := range queries {
+		if sql, _ := fx.roundTrip(from, table+query); len(sql) != 1 {
+			fx.Errorf("%s: got %q", query, sql)
+		}
+		from = table + query
+	}
+
+	file := "CREATE VIEW v AS SELECT * FROM crm.missing"
+	if _, err := fx.read(&file); !strings.Contains(fmt.Sprint(err), "'crm.missing' doesn't exist") {
+		fx.Errorf("%s: got %v", file, err)
+	}
+	// MariaDB runs these functions to find the length of the column.
+	fx.reset("")
+	fx.must(fx.run("DELETE FROM crm.calls"))
+	fx.diff("CREATE VIEW v AS SELECT REPEAT('a', crm.Counted(1)) AS r")
+	left, err := fx.db.Query(fx.Context(), "SELECT a FROM crm.calls UNION ALL SELECT 0 FROM "+
+		"information_schema.SCHEMATA WHERE SCHEMA_NAME LIKE '%scratch%'")
+	fx.must(err)
+	if len(left.Rows) > 0 {
+		fx.Errorf("the file has called a real function, or left a database: %v", left.Rows)
 	}
 }
 
