@@ -14,7 +14,7 @@ import (
 
 // hostFlag adds --host and returns its getter, which gives nil if the flag is absent.
 func hostFlag(cmd *cobra.Command) func() *string {
-	host := cmd.Flags().String("host", "%", "host part of the account: an address, network or pattern such as 10.0.%")
+	host := cmd.Flags().String("host", "%", "host part of the account: a name, address, network or pattern like 10.0.%")
 	return func() *string { return flagIfSet(cmd, "host", *host) }
 }
 

@@ -374,6 +374,12 @@ func (b *fixture) loginRules(t *testing.T) {
 	try(peer, "secure", foreign, "error")
 	try(peer, "secure", trusted, "")
 
+	mustExec(t, root, "CREATE USER named@'%.example.invalid' IDENTIFIED BY 'pw-named'")
+	try(b, "named", nil, "1045")
+	// The loopback address has a name in every hosts file, though not the same.
+	mustExec(t, root, "CREATE USER named@'%LocalHost%' IDENTIFIED BY 'pw-named'")
+	expectAll(t, try(b, "named", nil, ""), "SELECT CURRENT_USER() => named@%localhost%")
+
 	b.newUser(t, "limited")
 	mustExec(t, root, "ALTER USER limited WITH MAX_USER_CONNECTIONS 1")
 	first := try(b, "limited", nil, "")

@@ -8,6 +8,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"net"
 	"net/netip"
 	"slices"
 	"sync/atomic"
@@ -31,6 +32,7 @@ type Directory struct {
 	maxConnections int
 	decoy          *entry // stands in for unknown users, so that they look like known ones
 	throttle       throttle
+	names          hostNames
 	current        atomic.Pointer[table]
 }
 
@@ -50,7 +52,7 @@ type entry struct {
 // NewDirectory returns an empty directory. maxConnections limits the connections of each account
 // that has no limit of its own; 0 means no limit.
 func NewDirectory(maxConnections int) *Directory {
-	d := &Directory{maxConnections: maxConnections}
+	d := &Directory{maxConnections: maxConnections, names: hostNames{resolver: net.DefaultResolver}}
 	d.OldPasswordLogins = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "pelorus_gateway_old_password_logins_total", Help: "Logins with a retained password.",
 	}, []string{"user"})
@@ -147,11 +149,17 @@ func (t *table) find(name grant.Name) *entry {
 	return nil
 }
 
-// match returns the user's account with the most specific host that matches addr, or nil.
-func (t *table) match(user string, addr netip.Addr) (best *entry) {
+// match returns the user's account with the most specific host that matches addr, or nil. It calls
+// namesOf only for a user with a host name, so that no other login depends on DNS.
+func (t *table) match(user string, addr netip.Addr, namesOf func(netip.Addr) []string) (best *entry) {
+	var names []string
+	needsName := func(e *entry) bool { return grant.NeedsName(e.Name.Host) }
+	if addr.IsValid() && slices.ContainsFunc(t.entries[user], needsName) {
+		names = namesOf(addr)
+	}
 	bestRank := 0
 	for _, e := range t.entries[user] {
-		if rank := grant.MatchHost(e.Name.Host, addr); rank > bestRank {
+		if rank := grant.MatchHost(e.Name.Host, addr, names...); rank > bestRank {
 			best, bestRank = e, rank
 		}
 	}

@@ -61,7 +61,7 @@ func (l *Login) match(user string) *entry {
 		}
 		return e
 	}
-	return l.table.match(user, l.addr)
+	return l.table.match(user, l.addr, l.dir.names.of)
 }
 
 // Begin starts a login from a client address. The caller must call Close.

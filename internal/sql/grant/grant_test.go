@@ -13,9 +13,10 @@ import (
 func TestHosts(t *testing.T) {
 	client, previous := netip.MustParseAddr("::ffff:127.0.0.1"), 0
 	for _, host := range []string{
-		"%", "127.%", "127.0.0._", "127.0.0.0/8", "127.0.0.0/255.255.0.0", "localhost", "127.0.0.1",
+		"%", "127.%", "127.0.0._", "%.example.org", "web_.example.org", "127.0.0.0/8", "127.0.0.0/255.255.0.0",
+		"localhost", "127.0.0.1",
 	} {
-		rank := MatchHost(host, client)
+		rank := MatchHost(host, client, "web1.example.org")
 		if !ValidHost(host) || rank <= previous {
 			t.Errorf("%s: valid %v, rank %d after %d", host, ValidHost(host), rank, previous)
 		}
@@ -23,10 +24,10 @@ func TestHosts(t *testing.T) {
 	}
 	for host, valid := range map[string]bool{
 		"127.0.0.10": true, "127.0.0.1_": true, "::1": true, "fe80:%": true, "2001:db8::/32": true, "10.0.0.0/8": true,
-		"": false, "*": false, "%.example.com": false, "127.0.0.1/8": false, "127.0.0.0/255.0.255.0": false,
-		"127.0.0": false,
+		"": false, "*": false, "%.example.com": true, "127.0.0.1/8": false, "127.0.0.0/255.0.255.0": false,
+		"127.0.0": false, "10.0.%": true, "example.org": true, "a b": false, "[a]%": false, "db/8": false,
 	} {
-		if ValidHost(host) != valid || MatchHost(host, client) != 0 {
+		if ValidHost(host) != valid || MatchHost(host, client, "10.0.example.org") != 0 {
 			t.Errorf("%q: valid %v, rank %d", host, ValidHost(host), MatchHost(host, client))
 		}
 	}

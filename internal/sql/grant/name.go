@@ -5,6 +5,7 @@ import (
 	"math/bits"
 	"net/netip"
 	"path"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -12,6 +13,9 @@ import (
 
 // AnyHost is the host of an account that may connect from everywhere.
 const AnyHost = "%"
+
+// maxHostName is the limit of MySQL and of DNS.
+const maxHostName = 255
 
 // Name identifies an account. Accounts with the same User and different Hosts are unrelated.
 type Name struct{ User, Host string }
@@ -32,17 +36,27 @@ func ListSQL(names []Name) string {
 }
 
 // ValidHost reports whether a lower-case host is "localhost", an IP address, an address with a
-// prefix length or IPv4 netmask, or an address pattern with % and _. Host names are not valid,
-// because the gateway does not resolve client addresses.
+// prefix length or IPv4 netmask, a host name, or a pattern of addresses or names with % and _.
 func ValidHost(host string) bool {
-	if _, ok := network(host); ok || host == "localhost" {
-		return true
-	}
+	_, isNetwork := network(host)
+	isName := host == "localhost" || NeedsName(host)
+	return isNetwork || isAddressPattern(host) || isName
+}
+
+func isAddressPattern(host string) bool {
 	alphabet := "0123456789.%_"
 	if strings.Contains(host, ":") {
 		alphabet += "abcdef:"
 	}
 	return len(host) <= 60 && strings.ContainsAny(host, "%_") && strings.Trim(host, alphabet) == ""
+}
+
+// NeedsName reports whether a host is a name or a pattern of names, other than localhost. Such a
+// host has a letter or a hyphen. So a client named 10.0.example.com does not match 10.0.%.
+func NeedsName(host string) bool {
+	const letters = "abcdefghijklmnopqrstuvwxyz-"
+	isWellFormed := len(host) <= maxHostName && strings.Trim(host, letters+"0123456789.%_") == ""
+	return isWellFormed && strings.ContainsAny(host, letters) && host != "localhost"
 }
 
 // network parses an address, ADDRESS/BITS or ADDRESS/NETMASK without host bits.
@@ -68,26 +82,29 @@ func network(host string) (netip.Prefix, bool) {
 	return p, bits.LeadingZeros32(^m) == p.Bits() && p == p.Masked()
 }
 
-// MatchHost returns 0 if host does not match a client's address. Otherwise a larger result means a
-// more specific match: an address, then localhost, then networks by prefix length, then patterns by
-// the length of their literal text, then %.
-func MatchHost(host string, client netip.Addr) int {
-	const networks, localhost, address = 100, 300, 301
+// MatchHost returns 0 if host matches neither a client's address nor one of its verified names,
+// which are in lower case. Otherwise a larger result means a more specific match: an address, then
+// localhost or a name, then networks by prefix length, then patterns by the length of their literal
+// text, then %.
+func MatchHost(host string, client netip.Addr, names ...string) int {
+	const networks, name, address = 300, 500, 501
 	client = client.Unmap().WithZone("")
 	p, isNetwork := network(host)
+	isLoopback := client == netip.IPv6Loopback() || client == netip.AddrFrom4([4]byte{127, 0, 0, 1})
+	glob := strings.ReplaceAll(strings.ReplaceAll(host, "%", "*"), "_", "?")
+	matches := func(text string) bool {
+		ok, err := path.Match(glob, text)
+		return ok && err == nil
+	}
 	switch {
 	case isNetwork && p.Contains(client) && p.IsSingleIP():
 		return address
 	case isNetwork && p.Contains(client):
 		return networks + p.Bits()
-	case host == "localhost" && (client == netip.IPv6Loopback() || client == netip.AddrFrom4([4]byte{127, 0, 0, 1})):
-		return localhost
-	case isNetwork || !ValidHost(host):
-		return 0
+	case host == "localhost" && isLoopback, NeedsName(host) && slices.Contains(names, host):
+		return name
+	case isAddressPattern(host) && matches(client.String()), NeedsName(host) && slices.ContainsFunc(names, matches):
+		return 1 + len(host) - strings.Count(host, "%")
 	}
-	glob := strings.ReplaceAll(strings.ReplaceAll(host, "%", "*"), "_", "?")
-	if ok, err := path.Match(glob, client.String()); err != nil || !ok {
-		return 0
-	}
-	return 1 + len(host) - strings.Count(host, "%")
+	return 0
 }

@@ -215,8 +215,8 @@ func (e *Edit) add(verb grant.Verb, a Account) error {
 	case e.Find(a.Name) != nil:
 		return errcode.New(errcode.AccountOperation, verb, a.Name, "the account exists")
 	case !grant.ValidHost(a.Name.Host):
-		return errcode.New(errcode.BadAccountValue, fmt.Sprintf("host %.64q is not localhost, an IP address, a "+
-			"network or an address pattern; the gateway does not resolve host names", a.Name.Host))
+		return errcode.New(errcode.BadAccountValue, fmt.Sprintf("host %.64q is not an IP address, a network, "+
+			"a host name, or a pattern of addresses or names", a.Name.Host))
 	case len(e.Accounts[a.Name.User]) >= maxHosts:
 		return errcode.New(errcode.BadAccountValue, fmt.Sprintf("a user can have at most %d hosts", maxHosts))
 	}

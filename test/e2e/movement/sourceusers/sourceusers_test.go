@@ -100,6 +100,7 @@ func testImportUsers(t *testing.T, addr string) {
 		"'app'@'localhost' locked 0: UPDATE, SHOW VIEW on `my_shop`.`t`",
 		"'boss'@'%' 0: " + (grant.DatabaseLevel | grant.GrantOption).String() + " on `my_shop`.*",
 		"'expired'@'%' locked 0: SELECT on `my_shop`.*",
+		"'named'@'app.example.com' 0: SELECT on `my_shop`.*",
 		"'narrow'@'%' 0: INSERT on `my_shop`.`t` EXECUTE on PROCEDURE `my_shop`.`p` " +
 			"SELECT (`a`) on `my_shop`.`t`",
 		"'tenant'@'%' 0: DELETE on `my_shop`.*",
@@ -162,7 +163,8 @@ func testImportUsers(t *testing.T, addr string) {
 		for _, name := range created {
 			c, err := client.Dial(ctx, client.Config{Addr: gatewayAddr, User: name, Password: "pw"})
 			isLocked := name == "app" || name == "expired"
-			if errno.IsAccountLocked(err) != isLocked || err != nil && !isLocked {
+			isRefused := isLocked || name == "named" // this client is not app.example.com
+			if errno.IsAccountLocked(err) != isLocked || (err != nil) != isRefused {
 				t.Errorf("log in as %s: %v", name, err)
 			}
 			if err == nil {
@@ -175,8 +177,7 @@ func testImportUsers(t *testing.T, addr string) {
 		all := strings.Join(append(notes, plan.Notes...), "\n")
 		for _, note := range []string{
 			"user root exists", "'importer'@'%' is not", "'nopass'@'localhost' is not",
-			"'named'@'app.example.com' is not", "'subject'@'%' is not",
-			"has expired",
+			"'subject'@'%' is not", "has expired",
 		} {
 			if !strings.Contains(all, note) {
 				t.Errorf("no note has %q:\n%s", note, all)
