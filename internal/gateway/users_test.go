@@ -49,6 +49,7 @@ func TestUsers(t *testing.T) {
 			t.Run("sealed statements", b.sealedStatements)
 			t.Run("definers", b.definers)
 			t.Run("logins", b.loginRules)
+			t.Run("InnoDB tables", b.innodbTables)
 			t.Run("idle transaction", b.idleTransaction)
 		}
 		t.Run("audited tables", b.auditedTables)

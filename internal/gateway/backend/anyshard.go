@@ -186,6 +186,35 @@ func (b *Backend) WithPooledConn(f func(context.Context, *pool.Conn) error) erro
 	return b.withPooledConn(plan.HealthyKeyspace, f)
 }
 
+// ConnectForMetadata returns a connection of the gateways' own account to the server that answers
+// the session's queries of information_schema. It must never run any text of a client.
+func (b *Backend) ConnectForMetadata() (*pool.Conn, error) {
+	to, err := b.anyShard(b.Route.Snapshot(), "", plan.HomeIfHealthy)
+	if err != nil {
+		return nil, err
+	}
+	ep, err := b.Endpoint(to.Shard, false)
+	if err != nil {
+		return nil, err
+	}
+	// The caller may sleep on it, which must not delay the short statements of pool.Scratch.
+	settings := &pool.Settings{SQL: "SET NAMES utf8mb4", Key: "metadata"}
+	c, err := ep.Pool.Acquire(b.WaitContext(), pool.Request{Use: pool.Held, Settings: settings})
+	if err != nil {
+		return nil, b.ConnectError(ep, err)
+	}
+	return c, nil
+}
+
+// MetadataError returns the client's error for a failure on a connection from ConnectForMetadata.
+func (b *Backend) MetadataError(c *pool.Conn, err error) error {
+	if !isConnBroken(err) {
+		return err
+	}
+	_ = c.Kill() // it may be closed already
+	return b.orInterrupted(errcode.Wrap(errcode.ServerLost, err, c.Pool().Addr()))
+}
+
 // WithKeyspaceConn is like WithPooledConn, but never leaves the session's keyspace.
 func (b *Backend) WithKeyspaceConn(f func(context.Context, *pool.Conn) error) error {
 	return b.withPooledConn(plan.HealthyShard, f)

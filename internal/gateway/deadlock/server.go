@@ -71,6 +71,16 @@ var errStale = errors.New("information_schema.innodb_trx is not current, because
 const selectAnnouncements = "SELECT INFO FROM information_schema.PROCESSLIST WHERE USER = " +
 	"SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AND INFO LIKE '" + commentStart + "%'"
 
+// sleepSQL returns a statement that sleeps for a fraction of the time until the server's clock
+// reaches the next multiple of the period.
+func sleepSQL(fraction float64) string {
+	return fmt.Sprintf("DO SLEEP(%f * (%f - MOD(UNIX_TIMESTAMP(NOW(6)), %[2]f)))", fraction, period.Seconds())
+}
+
+// AwaitTurnSQL returns a statement that ends when the detectors read innodb_trx. Readers that run
+// it first cannot keep the server from refreshing that table, however many they are.
+func AwaitTurnSQL() string { return sleepSQL(1) }
+
 // observe announces the waiters until the server's clock reaches the next multiple of the period,
 // and then reads the lock waits. All gateways thus read them together, which lets the server
 // refresh its copy in between. The others' announcements are read at the given fraction of the
@@ -81,10 +91,7 @@ func observe(ctx context.Context, c *client.Conn, server string, a announcement,
 		return o, err
 	}
 	comment := a.comment()
-	sleep := func(fraction float64) string {
-		return fmt.Sprintf("%sDO SLEEP(%f * (%f - MOD(UNIX_TIMESTAMP(NOW(6)), %[3]f)))", comment, fraction,
-			period.Seconds())
-	}
+	sleep := func(fraction float64) string { return comment + sleepSQL(fraction) }
 	c.Prepend(comment + "START TRANSACTION WITH CONSISTENT SNAPSHOT") // lists this connection in innodb_trx
 	c.Prepend(sleep(at))
 	_, rows, err := c.QueryAll(ctx, comment+selectAnnouncements)

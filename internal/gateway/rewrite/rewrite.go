@@ -104,9 +104,10 @@ type Result struct {
 	Locks      Locks
 	// CalcFoundRows is true if the statement has SQL_CALC_FOUND_ROWS.
 	CalcFoundRows bool
-	// ListsClients is true if SQL has the rows of the process list.
+	// ListsClients is true if SQL has the rows of the process list, or other Rows with ShowsOthers.
 	ListsClients bool
-	// Err says why a value of Values.Binlog is missing. The statement must not run then.
+	// Err says why a value of Values.Binlog or a system table is missing. The statement must not
+	// run then.
 	Err error
 }
 
@@ -183,11 +184,8 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 		}
 		// A server spells a column of this table as the query does, but can spell one of a derived
 		// table as that table does.
-		if t, isTable := n.(*parse.TableRef); isTable && ok {
-			if strings.EqualFold(t.Table.Name.Name, "processlist") {
-				changed = append(changed, bareColumns(items)...)
-				w.out.ListsClients = true
-			}
+		if _, isTable := n.(*parse.TableRef); isTable && ok && w.out.ListsClients {
+			changed = append(changed, bareColumns(items)...)
 		}
 		return !ok
 	})

@@ -10,12 +10,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Rows is the content of a system table that describes the gateway instead of a server.
+// Rows is the content of a system table that the gateway provides instead of a server.
 type Rows struct {
 	Columns []string // each a name and an SQL type
 	Values  [][]any  // strings, integers and nil
 	// AsUnion avoids JSON_TABLE, which the source of an import may be too old for.
 	AsUnion bool
+	// ShowsOthers is true if the rows are what PROCESS shows: the work of other sessions.
+	ShowsOthers bool
+	// Err says why the rows are missing. It becomes Result.Err.
+	Err error
 }
 
 // systemTable returns a derived table to replace ref with, if the gateway provides its rows.
@@ -27,6 +31,8 @@ func (w *rewriter) systemTable(ref *parse.TableRef) (string, bool) {
 	if rows == nil {
 		return "", false
 	}
+	w.out.ListsClients = w.out.ListsClients || rows.ShowsOthers
+	w.out.Err = cmp.Or(w.out.Err, rows.Err)
 	return rows.Table(cmp.Or(ref.Alias.Name, ref.Table.Name.Name)), true
 }
 

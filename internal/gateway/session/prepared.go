@@ -88,6 +88,9 @@ func (s *Session) prepareOnce(t *text) error {
 		return s.fail(err)
 	}
 	uses := rewrite.Statement(t.tree, t.sql, mode, s.Values())
+	if uses.Err != nil && uses.ListsClients { // without the table's columns, nothing can be described
+		return s.fail(uses.Err)
+	}
 	t.onlyDescribed = uses.SQL != nil
 	p, err := s.authorizedPlan(t, s.env(snap))
 	if err != nil {

@@ -17,12 +17,19 @@ import (
 func (h *Handler) SystemTables() func(parse.TableName) *rewrite.Rows {
 	const maxUses = 8 // limits the growth of the statement; a server answers for any further ones
 	uses := 0
+	innodb := innodbReader{h: h}
 	return func(t parse.TableName) (rows *rewrite.Rows) {
 		schema := cmp.Or(t.Schema.Name, h.back.Route.Scope.Database)
 		if !route.SystemSchema(schema) || uses == maxUses {
 			return nil
 		}
-		switch name := strings.ToLower(schema + "." + t.Name.Name); {
+		name := strings.ToLower(schema + "." + t.Name.Name)
+		table, isStandard := strings.CutPrefix(name, "information_schema.")
+		// The source of an import has no account of the gateways.
+		readsServers := isStandard && !h.meta.IsOnSource()
+		switch {
+		case readsServers && isInnoDBTable(table):
+			rows = innodb.table(table)
 		case name == "information_schema.processlist", name == "performance_schema.processlist":
 			rows = h.processlistTable()
 		case name == "information_schema.user_privileges":
@@ -35,7 +42,12 @@ func (h *Handler) SystemTables() func(parse.TableName) *rewrite.Rows {
 			rows = h.privilegesTable(grant.ColumnLevel,
 				"TABLE_SCHEMA VARCHAR(64)", "TABLE_NAME VARCHAR(64)", "COLUMN_NAME VARCHAR(64)")
 		case name == "information_schema.files" && !h.cfg.MariaDB:
-			// mysqldump looks for NDB tablespaces, and a server would demand PROCESS.
+			// mysqldump looks for NDB tablespaces. That must need no PROCESS, nor fail on a server
+			// with very many tables.
+			if readsServers && h.meta.Grants().Global().Has(grant.Process) && !h.isMysqldump() {
+				rows = innodb.table(table)
+				break
+			}
 			rows = &rewrite.Rows{Columns: []string{
 				"FILE_NAME VARCHAR(255)", "FILE_TYPE VARCHAR(64)", "TABLESPACE_NAME VARCHAR(268)",
 				"LOGFILE_GROUP_NAME VARCHAR(64)", "ENGINE VARCHAR(64)", "TOTAL_EXTENTS BIGINT", "EXTENT_SIZE BIGINT",
@@ -62,7 +74,7 @@ func (h *Handler) processlistTable() *rewrite.Rows {
 	t := &rewrite.Rows{Columns: []string{
 		"ID BIGINT", "USER VARCHAR(128)", "HOST VARCHAR(64)", "DB VARCHAR(64)", "COMMAND VARCHAR(16)", "TIME INT",
 		"STATE VARCHAR(64)", "INFO VARCHAR(1100)",
-	}}
+	}, ShowsOthers: true}
 	for _, cells := range showProcesslist(h.visibleClients(), 0).Rows {
 		row := make([]any, len(cells))
 		for i, c := range cells {
