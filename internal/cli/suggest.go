@@ -93,7 +93,7 @@ func (a *app) schemaSuggest() *cobra.Command {
 	f.StringVar(req.Source, "source", "",
 		"whose query digests to use: gateways, servers or none (default: those that saw the application)")
 	f.StringToStringVar(&req.Placements, "place", nil,
-		"fix a table's placement, as TABLE=COLUMN, TABLE=reference or TABLE=unsharded (repeatable)")
+		"fix a table's placement, as TABLE=COLUMN[,...], TABLE=reference or TABLE=unsharded (repeatable)")
 	f.BoolVar(req.NoLookups, "no-indexes", false, "propose no non-unique global indexes")
 	return cmd
 }

@@ -109,6 +109,8 @@ func (t *table) spreads(o option) string {
 	column := o.key()
 	key := t.def.PrimaryKey()
 	switch {
+	case len(o.target.Columns) > 1:
+		return column + " are unique together, so the rows spread evenly. None of them has enough values alone."
 	case key != nil && len(key.Parts) == 1 && position(*key, column) == 0:
 		return column + " is the primary key, so the rows spread evenly."
 	case isUnique(t.def, column):

@@ -33,7 +33,7 @@ type Input struct {
 	// follows from its share of the database.
 	MinBytes int64
 	Tables   []string
-	// Fixed has the user's choices by table: a column name, Reference or Unsharded.
+	// Fixed has the user's choices by table: column names with commas, Reference or Unsharded.
 	Fixed     map[string]string
 	NoIndexes bool
 	// ForImport asks for the vschema of another keyspace, to which all tables will move at once.

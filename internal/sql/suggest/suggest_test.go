@@ -396,6 +396,34 @@ func TestFewValuesAndBadChoices(t *testing.T) {
 	}
 }
 
+func TestKeyOfSeveralColumns(t *testing.T) {
+	const table = "9000 t (region int not null, day date not null, n int, primary key (region, day))\n"
+	for _, c := range []struct {
+		query   string
+		regions int64
+		want    string
+	}{
+		{"", 4, "t=region, day"},
+		{"9: SELECT * FROM t WHERE region = 1 AND day = '2020-01-01'", 20, "t=region, day"},
+		{"9: SELECT * FROM t WHERE region = 1", 20, "t=region"},
+		{"", 20, "t=region"},
+		{"9: SELECT * FROM t WHERE region = 1 AND day = '2020-01-01'", 5000, "t=region"},
+	} {
+		in := input(table + c.query)
+		in.Sizes["t"].Distinct["region"] = c.regions
+		in.Sizes["t"].Distinct["n"] = 2
+		r, got := suggest(t, in)
+		if got != c.want || len(r.Queries) > 0 && r.Queries[0].Reach != OneShard {
+			t.Errorf("%d regions, %q: got %s with %v, want %s", c.regions, c.query, got, r.Queries, c.want)
+		}
+	}
+	in := input(table)
+	in.Fixed = map[string]string{"t": "day,region"}
+	if r, _ := suggest(t, in); r.Statements[0].SQL != "ALTER TABLE `t` SHARD BY (`day`, `region`)" {
+		t.Errorf("got %v", r.Statements)
+	}
+}
+
 // randomSchema has n tables with foreign keys to earlier ones, and queries that join along them.
 func randomSchema(random func(int) int, n int) Input {
 	var b strings.Builder

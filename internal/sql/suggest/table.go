@@ -188,6 +188,53 @@ func (t *table) setKeys() {
 	t.keys = t.keys[:min(len(t.keys), maxKeys)]
 }
 
+// compositeKeys returns the unique keys of several columns that could be the sharding key. Only a
+// statement that has all their columns finds its shard. A key is therefore of use only if none of
+// its columns has enough values by itself.
+func (t *table) compositeKeys() (keys [][]string) {
+	for _, x := range t.def.Indexes {
+		var columns []string
+		for _, part := range x.Parts {
+			c := t.def.Column(part.Column)
+			// The value of a TIMESTAMP depends on the session's time zone.
+			if c == nil || placement.Unfit(c) != "" || c.Base == "timestamp" {
+				break
+			}
+			distinct := t.size.Distinct[c.Name]
+			maySuffice := CanBeKey(c) && (distinct == 0 || distinct >= ManyValues)
+			// A unique key admits any number of rows with NULL.
+			if part.Prefix > 0 || c.Nullable || maySuffice {
+				break
+			}
+			columns = append(columns, c.Name)
+		}
+		if x.Unique && len(columns) > 1 && len(columns) == len(x.Parts) {
+			keys = append(keys, columns)
+		}
+	}
+	return keys[:min(len(keys), maxKeys)]
+}
+
+// compositeCost is keyCost for a result of compositeKeys.
+func (t *table) compositeCost() float64 {
+	if t.calls == 0 { // nothing shows that the application searches by all of the columns
+		return maxSkewCost
+	}
+	return 0
+}
+
+// columnsOf returns the columns of a sharding key that the user has chosen.
+func (t *table) columnsOf(choice string) []string {
+	if t.def.Column(choice) != nil { // its name may have a comma
+		return []string{choice}
+	}
+	columns := strings.Split(choice, ",")
+	for i := range columns {
+		columns[i] = strings.TrimSpace(columns[i])
+	}
+	return columns
+}
+
 // setOptions lists the placements that the search may choose. fixed is the user's choice, or "".
 func (p *problem) setOptions(t *table, fixed string) error {
 	t.setKeys()
@@ -202,7 +249,7 @@ func (p *problem) setOptions(t *table, fixed string) error {
 		t.isFixed = true
 		wanted := option{target: placement.Target{Reference: fixed == Reference}}
 		if fixed != Reference && fixed != Unsharded {
-			wanted.target.Columns = []string{fixed}
+			wanted.target.Columns = t.columnsOf(fixed)
 		}
 		wanted, err := resolve(wanted)
 		if err != nil {
@@ -239,6 +286,14 @@ func (p *problem) setOptions(t *table, fixed string) error {
 			return fmt.Errorf("table %s: %w", t.def.Name, err)
 		}
 		o.work = moveCost + cost*t.usage(keyRiskWeight)
+		t.options = append(t.options, o)
+	}
+	for _, columns := range t.compositeKeys() {
+		o, err := resolve(option{target: placement.Target{Columns: columns}})
+		if err != nil {
+			return fmt.Errorf("table %s: %w", t.def.Name, err)
+		}
+		o.work = moveCost + t.compositeCost()*t.usage(keyRiskWeight)
 		t.options = append(t.options, o)
 	}
 	if t.suitsReference() {

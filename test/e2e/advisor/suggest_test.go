@@ -90,6 +90,7 @@ func TestSuggest(t *testing.T) {
 			t.Run("in place", func(t *testing.T) { applyInPlace(t, c.For(t)) })
 			t.Run("costs", func(t *testing.T) { judgeCosts(t, c.For(t), flavor) })
 			t.Run("obstacles", func(t *testing.T) { compareObstacles(t, c.For(t)) })
+			t.Run("several columns", func(t *testing.T) { applyCompositeKey(t, c.For(t)) })
 			t.Run("import", func(t *testing.T) { importLegacy(t, c.For(t)) })
 			t.Run("gateway down", func(t *testing.T) {
 				c := c.For(t)
@@ -127,6 +128,29 @@ func followTutorial(t *testing.T, c *cluster.Cluster) {
 				t.Fatalf("%s: got %v", statement, err)
 			}
 		}
+	}
+}
+
+// applyCompositeKey shards a table in which no column has enough values.
+func applyCompositeKey(t *testing.T, c *cluster.Cluster) {
+	run(t, c.DB("shop"), "CREATE DATABASE weather")
+	db := c.DB("weather")
+	var rows []string
+	for n := range 200 {
+		rows = append(rows, fmt.Sprintf("(%d, '2020-01-01' + INTERVAL %d DAY)", n%4, n/4))
+	}
+	run(t, db, "CREATE TABLE rain (region INT, day DATE, PRIMARY KEY (region, day))",
+		"INSERT INTO rain VALUES "+strings.Join(rows, ","))
+	var res controlv1.SuggestVSchemaResponse
+	ask(t, c, &res, "schema", "suggest", "weather", "--tables=rain", "--source=none", "--place=rain=day,region")
+	if got := statementsOf(&res); got != "ALTER TABLE rain SHARD BY (day, region); " {
+		t.Errorf("with --place: got %s", got)
+	}
+	c.Pelorus("schema", "suggest", "weather", "--tables=rain", "--source=none", "--apply", "--wait")
+	var count int
+	must(t, c.DB("weather:-80").QueryRow("SELECT COUNT(*) FROM rain WHERE region = 1").Scan(&count))
+	if count == 0 || count == 50 {
+		t.Errorf("one shard has %d of the 50 rows of a region", count)
 	}
 }
 
