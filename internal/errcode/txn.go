@@ -17,6 +17,7 @@ const (
 	SessionLost         Code = 1216
 	LockedCommit        Code = 1217 // shard, other shard
 	PartialCommand      Code = 1218 // parts, cause
+	SplitTxnOnlyReads   Code = 1219
 	Deadlock            Code = 1230
 	NoSnapshot          Code = 1231 // reason
 	NoReadLock          Code = 1232 // keyspace, reason
@@ -106,6 +107,11 @@ func txnErrors() []Info {
 				"shards met a temporary failure after it had written. The appended error describes only the part " +
 				"that failed.",
 			Hint: "Roll back any open transaction, check which changes are present, and send only the rest."},
+		{Code: SplitTxnOnlyReads, Errno: errno.ReadOnlyTransaction, RPC: FailedPrecondition,
+			Text: "cannot write or take a lock in a READ ONLY transaction that read/write splitting has begun; " +
+				"run the statement outside the transaction, or SET read_splitting = 'off' before it",
+			Cause: "The transaction reads from replicas, where a lock would not stop any writer.",
+			Hint:  "The transaction is still open. One whose first statement takes a lock stays on the primaries."},
 		{Code: Deadlock, Errno: errno.Deadlock, RPC: Aborted, Retry: true,
 			Text: "Deadlock found when trying to get lock across shards; try restarting transaction",
 			Cause: "Transactions waited for each other's row locks on different shards. The gateway rolled back " +

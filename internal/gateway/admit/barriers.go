@@ -181,7 +181,7 @@ func (g *Gate) waitAt(b vschema.Barrier, database string) error {
 // avoidLaggingReplicas keeps st on the primaries until the replicas have the rows of a table whose
 // placement has changed.
 func (g *Gate) avoidLaggingReplicas(st Statement, db *vschema.Database) error {
-	if g.back.Route.Scope.Primary() && !g.back.MaySplit(st.Plan) {
+	if g.back.Route.Scope.Primary() && !g.back.MaySplit(st.Plan) && !g.back.MaySplitTxn(st.Plan) {
 		return nil
 	}
 	schema := st.Snapshot.Catalog.Database(db.Name)

@@ -72,7 +72,8 @@ func (g *Gate) guardSnapshots(st Statement) error {
 	if st.Plan.Class == plan.DDL || tx.Locked() {
 		return nil
 	}
-	if !g.back.Route.Scope.Primary() && (tx.OnServers() || st.Plan.Fast == nil) {
+	keepsReplicas := !g.back.Route.Scope.Primary() || g.back.MaySplitTxn(st.Plan)
+	if keepsReplicas && (tx.OnServers() || st.Plan.Fast == nil) {
 		g.back.ReadsOnReplicas = g.snapshotReads(st)
 	}
 	if err := g.checkTxn(st.Snapshot); err != nil {

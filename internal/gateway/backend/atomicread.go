@@ -68,7 +68,7 @@ func (b *Backend) levelOf(p *plan.Plan) string {
 
 // canCoordinateReads reports whether the session reads several primaries whose tables can change.
 func (b *Backend) canCoordinateReads() bool {
-	return b.Route.Scope.Primary() && b.Route.Scope.Shard == "" && !b.Tx.locked
+	return b.UsesOnlyPrimaries() && b.Route.Scope.Shard == "" && !b.Tx.locked
 }
 
 // usesRows reports whether a statement uses more than metadata.
@@ -122,6 +122,9 @@ func (t *Txn) hasSnapshots() bool {
 // admitToView must precede each statement. With read_atomicity = 'transaction', it gives all shards
 // their snapshots when one server would take its own.
 func (b *Backend) admitToView(p *plan.Plan) error {
+	if err := b.admitToSplitTxn(p); err != nil {
+		return err
+	}
 	if !b.Tx.clientControlled() || b.Tx.hasSnapshots() || b.Atomicity() != vschema.AtomicTransactions {
 		return b.extendSnapshot(p)
 	}

@@ -78,6 +78,9 @@ func (b *Backend) KeepLevel() {
 	switch {
 	case !t.Open(): // a statement without tables, or one that has failed, has fixed no level
 		t.view = txnView{}
+		if t.isSplit { // the next transaction may write
+			b.releaseConns()
+		}
 	case !t.KeepsSnapshot(): // the transaction of a read lock is not the client's
 		t.next.isolation = clauseOfLevel(b.chosenLevel())
 		access := readWrite

@@ -106,7 +106,7 @@ func (b *Backend) selectDatabase(ctx context.Context, p *ShardSession, db *disco
 // caller must hold txMu if other queries may be running.
 func (b *Backend) noteDatabases(p *ShardSession, sh *discovery.Shard) {
 	if !p.mayBeInTxn() {
-		p.topology = b.cfg.Targets.Current()
+		p.topology = cmp.Or(p.chosenIn, b.cfg.Targets.Current())
 	}
 	p.database = sh.Database.DBName
 	p.noteUse(sh.Database)

@@ -13,7 +13,7 @@ import (
 // publishConns tells the deadlock detector about the session's connections, if there are several.
 func (b *Backend) publishConns() {
 	// A server detects a deadlock that is confined to it, and a replica takes no writes.
-	if len(b.Tx.shardSessions) < 2 || b.cfg.Deadlocks == nil || !b.Route.Scope.Primary() {
+	if len(b.Tx.shardSessions) < 2 || b.cfg.Deadlocks == nil || !b.UsesOnlyPrimaries() {
 		return
 	}
 	b.cfg.Deadlocks.Track(&b.waiter, b.txnConns())

@@ -41,7 +41,7 @@ func (b *Backend) noteWrite(write bool) {
 // statements.
 func (b *Backend) settleWrites() {
 	// The writes of an open transaction reach replicas only after its commit.
-	if s := &b.ReplicaReads; s.writing.Load() && !b.Tx.Active() {
+	if s := &b.ReplicaReads; s.writing.Load() && len(b.Tx.shardSessions) == 0 {
 		s.writing.Store(false)
 		s.wroteAt = time.Now()
 	}
@@ -61,13 +61,18 @@ func (b *Backend) replicaRequest(p *plan.Plan) (req replicaread.Request, ok bool
 	if !b.MaySplit(p) || b.Route.AvoidsReplicas {
 		return req, false
 	}
-	req = replicaread.Request{MaxLag: b.ReplicaReads.MaxLag, Seed: b.Route.ReplicaSeed}
 	// An earlier statement of the same command may have written.
 	b.settleWrites()
+	return b.requirements(), true
+}
+
+// requirements returns what the session asks of a replica. It is safe for concurrent use.
+func (b *Backend) requirements() replicaread.Request {
+	req := replicaread.Request{MaxLag: b.ReplicaReads.MaxLag, Seed: b.Route.ReplicaSeed}
 	if b.ReplicaReads.Mode == replicaread.ReadYourWrites {
 		req.After = b.ReplicaReads.wroteAt
 	}
-	return req, true
+	return req
 }
 
 // freshReplica implements route.Router.FreshReplica.
@@ -117,7 +122,7 @@ func (r *Statement) endpoint(ctx context.Context, sh *discovery.Shard, write boo
 			return ep, nil
 		}
 	}
-	return r.b.Route.Endpoint(ctx, sh, write)
+	return r.b.txnEndpoint(ctx, sh, write)
 }
 
 // RetryOnPrimary reports whether a replica may have caused err. If so, it prepares the statement to

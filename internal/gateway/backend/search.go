@@ -75,7 +75,7 @@ func (r *Statement) IndexAccess(x *globalindex.Index, lock bool) exec.IndexAcces
 		level:         b.levelIn(database),
 		inTransaction: r.InTransaction(),
 		began:         b.Tx.view.began,
-		onReplicas:    r.onReplicas || !b.Route.Scope.Primary(),
+		onReplicas:    r.onReplicas || !b.UsesOnlyPrimaries(),
 		// The replica of a split read is within its lag limit, and has all that preceded the
 		// catalog.
 		hasRecentReplicas: r.onReplicas && r.request.MaxLag <= maxDataAge,

@@ -85,11 +85,11 @@ func (t *Txn) CheckSwaps(snap *discovery.Snapshot, reads SnapshotReads) error {
 	return nil
 }
 
-// mayLackDDL reports whether ep is a replica that the session has asked for by its type. A split
-// read gets only a replica that has all the changes of which the gateway knows.
+// mayLackDDL reports whether ep is a replica that the session has asked for by its type, or keeps
+// for a transaction. A split read gets only one that has all changes of which the gateway knows.
 func (b *Backend) mayLackDDL(ep *discovery.Endpoint) bool {
 	isReplica := ep != nil && ep.Type != "primary"
-	return isReplica && b.cfg.Fence != nil && !b.Route.Scope.Primary()
+	return isReplica && b.cfg.Fence != nil && !b.UsesOnlyPrimaries()
 }
 
 // askReplica calls ask with a connection outside the transaction.

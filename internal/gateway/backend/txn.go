@@ -83,6 +83,8 @@ type ShardSession struct {
 	database string
 	used     []*discovery.Database
 	topology *discovery.Snapshot
+	// chosenIn is nil unless the transaction is split. The replica may lack any later change.
+	chosenIn *discovery.Snapshot
 	// applied has the records of a replica from before the transaction began there.
 	applied planfence.Applied
 }
@@ -135,6 +137,7 @@ type Txn struct {
 	locked        bool // LOCK TABLES is in effect
 	unlockCommits bool // see UnlockCommits
 	keysDisabled  bool // see NoteKeysDisabled
+	isSplit       bool // see admitToSplitTxn
 	shardSessions []*ShardSession
 	savepoints    []string
 	redoIsFull    bool // the redo logs exceed their memory, and could not be moved to files
@@ -328,6 +331,9 @@ func (b *Backend) join(
 ) (*ShardSession, error) {
 	b.noteWrite(write)
 	t := &b.Tx
+	if write && t.isSplit { // no lock may ever be taken on a replica
+		return nil, errcode.New(errcode.SplitTxnOnlyReads)
+	}
 	b.txMu.Lock()
 	b.noteShardUse()
 	p := t.find(sh)
@@ -340,7 +346,8 @@ func (b *Backend) join(
 		return b.rejoin(ctx, p, sh, write)
 	}
 	// Connecting can wait, so it happens without the lock, which other shards' queries need.
-	ep, err := b.Route.Endpoint(ctx, sh, write)
+	chosenIn := b.cfg.Targets.Current()
+	ep, err := b.txnEndpoint(ctx, sh, write)
 	if err != nil {
 		return nil, b.orInterrupted(err)
 	}
@@ -350,6 +357,9 @@ func (b *Backend) join(
 	}
 	sh = buffering.Shard(sh)
 	p = &ShardSession{shard: sh, server: ep.Pool, endpoint: ep, Conn: c}
+	if t.isSplit {
+		p.chosenIn = chosenIn
+	}
 	b.txMu.Lock()
 	old := t.find(sh)
 	if old == nil {
@@ -672,6 +682,7 @@ func (b *Backend) releaseConns() {
 	clear(t.shardSessions[len(kept):])
 	t.shardSessions = kept
 	t.reserved = len(kept) > 0
+	t.isSplit = false
 	b.publishConns()
 }
 

@@ -51,7 +51,8 @@ func (h codeHost) mustTakeOverCall(st *statement) bool {
 	if p == nil || !p.CallsProcedure || st.takesOverCall {
 		return false
 	}
-	if h.sharesPreparedName(p) {
+	// A replica must get only those statements of the procedure that read.
+	if h.sharesPreparedName(p) || s.back.Tx.IsSplit() {
 		return true
 	}
 	if !s.back.Tx.HasWrittenBesides(nil) {

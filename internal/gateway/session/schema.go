@@ -80,8 +80,11 @@ func (s *Session) planOnce(t *text, env plan.Env) (*plan.Plan, error) {
 		p, err = planner.Interpreted(t.sql, t.slots, t.tree, env, s.ddl.DynamicSQLReason(p))
 	case s.stmt.takesOverCall && p.CallsProcedure:
 		reason := "the transaction has written to another shard"
-		if (codeHost{s}).sharesPreparedName(p) {
+		switch {
+		case codeHost{s}.sharesPreparedName(p):
 			reason = "it uses the name of one of the session's prepared statements"
+		case s.back.Tx.IsSplit():
+			reason = "the transaction reads from replicas"
 		}
 		p, err = planner.Interpreted(t.sql, t.slots, t.tree, env, reason)
 	}

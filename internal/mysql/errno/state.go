@@ -32,6 +32,8 @@ func State(number uint16) string {
 		return "23000"
 	case TransactionInProgress:
 		return "25001"
+	case ReadOnlyTransaction:
+		return "25006"
 	case AccessDenied:
 		return "28000"
 	case InvalidConditionNumber:
