@@ -259,7 +259,17 @@ func (h codeHost) FindDefiner(definer string) *users.Account {
 		return nil
 	}
 	name := grant.Name{User: definer[:at], Host: definer[at+1:]}
-	return meta.FindDefiner(h.s.shared.Accounts.All(), name, h.s.back.Route.Snapshot())
+	snap := h.s.back.Route.Snapshot()
+	if account := meta.FindDefiner(h.s.shared.Accounts.All(), name, snap); account != nil {
+		return account
+	}
+	// On the source of an import, every administrator uses the import's account, which is no user.
+	source := snap.SourceDatabase(h.s.back.Route.Scope.Database)
+	isImportAccount := source != nil && source.Keyspace.Import.GetSource().GetUser() == name.User
+	if isImportAccount && h.User().Grants.Global().Has(grant.GlobalLevel) {
+		return h.User()
+	}
+	return nil
 }
 
 // UseDatabase implements stored.Session.

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/deadlock"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 )
@@ -171,7 +172,8 @@ func (h *Handler) describeSessions(t *serverTable, checkouts []pool.Checkout, be
 func (t *serverTable) rows() *rewrite.Rows {
 	rows := &rewrite.Rows{Values: t.values}
 	for i, c := range t.columns {
-		rows.Columns = append(rows.Columns, c.Name+" "+t.typeOf(i))
+		// The name becomes SQL, and an attacker may control the server.
+		rows.Columns = append(rows.Columns, value.Word(c.Name)+" "+t.typeOf(i))
 	}
 	return rows
 }
