@@ -1,6 +1,7 @@
 package schematrack
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"sync/atomic"
@@ -73,6 +74,10 @@ type database struct {
 	estimates estimates
 	variants  []variant // from which merged was built
 	merged    *catalog.Database
+	// confirmed is the first of the variants when most shards had last been read, or nil.
+	confirmed *shardschema.Schema
+	// doubters describes the shards that merged takes to lack all code, or is empty.
+	doubters string
 }
 
 func newDatabase(current *discovery.Database, watch *versionWatch, servers servers) *database {
@@ -197,7 +202,8 @@ func (db *database) note(c bus.SchemaChange, ticket uint64, now time.Time) {
 	} else {
 		r.uniform = c.AllSwapped // a cutover runs more than one statement, so none is counted
 	}
-	r.alone = !r.uniform
+	// A server that omits a new trigger would look as if the statement had changed nothing.
+	r.alone = !r.uniform || c.Object == "TRIGGER"
 	for _, s := range db.shards {
 		if c.Shard == "" || c.Shard == s.target.Name {
 			s.request(r)
@@ -398,8 +404,8 @@ type variant struct {
 }
 
 // merge updates db.merged and reports whether it has changed. It leaves out unreadable shards,
-// whose schemas may be outdated, unless they lack code of the others. If no shard is readable, the
-// last result stays in use.
+// whose schemas may be outdated, unless they differ from the others in code. If no shard is
+// readable, the last result stays in use.
 func (db *database) merge() (changed bool) {
 	isReadable := func(s *shard) bool {
 		// A server without a free connection still serves statements, so its drift still matters.
@@ -408,11 +414,12 @@ func (db *database) merge() (changed bool) {
 	variants := variantsOf(db.shards, isReadable)
 	switch {
 	case len(variants) > 0:
-		// No DDL has completed without an unreadable shard, so code that it lacks is in doubt.
+		// No DDL has completed without an unreadable shard, so code that it lacks is in doubt. So
+		// is the absence of a trigger that it has.
 		readable := variants
 		variants = variantsOf(db.shards, func(s *shard) bool {
-			addsCode := func(v variant) bool { return v.schema.AddsCode(s.schema) }
-			return isReadable(s) || slices.ContainsFunc(readable, addsCode)
+			contradicts := func(v variant) bool { return needsConfirmation(s.schema, v.schema) }
+			return isReadable(s) || slices.ContainsFunc(readable, contradicts)
 		})
 	case db.merged != nil:
 		variants = db.variants
@@ -431,7 +438,11 @@ func (db *database) merge() (changed bool) {
 	same := slices.EqualFunc(variants, db.variants, func(a, b variant) bool {
 		return a.schema.Fingerprint == b.schema.Fingerprint && a.shards == b.shards
 	})
-	if len(variants) == 0 || same && !db.estimates.changed {
+	if len(variants) == 0 {
+		return false
+	}
+	doubters := db.confirm(variants)
+	if same && doubters == db.doubters && !db.estimates.changed {
 		return false
 	}
 
@@ -442,7 +453,12 @@ func (db *database) merge() (changed bool) {
 	}
 	// Merge adds up the estimates of its inputs, and these are already for the whole database.
 	inputs[0].Tables = db.estimates.applyTo(inputs[0].Tables)
+	if doubters != "" {
+		inputs[0].Name = cmp.Or(inputs[0].Name, db.describeShards(true))
+		inputs = append(inputs, withoutCode(*inputs[0], doubters+" (not read yet)"))
+	}
 	db.variants = variants
+	db.doubters = doubters
 	db.merged = catalog.Merge(db.name, inputs...)
 	return true
 }

@@ -11,18 +11,26 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
-// readerOf reads a schema with one table, whose column has the given name.
+const withTrigger = " with a trigger"
+
+// readerOf reads a schema with one table, whose column has the given name. With the suffix
+// withTrigger, the table also has a trigger that gateways fire.
 func readerOf(column string) shardschema.Reader {
+	column, hasTrigger := strings.CutSuffix(column, withTrigger)
 	return shardschema.Reader{DBName: "shop", Query: func(sql string, row func([]string)) error {
 		switch {
 		case strings.Contains(sql, ".SCHEMATA"):
 			row([]string{"10.11.14-MariaDB"})
 		case strings.Contains(sql, ".TABLES"):
 			row([]string{"t"})
+		case strings.Contains(sql, ".TRIGGERS") && hasTrigger:
+			body := catalog.InertPrefix + "DO 1" + catalog.InertSuffix
+			row([]string{"t", "audit", "AFTER", "INSERT", body, "", "ann@%", "utf8mb4", "utf8mb4_bin", "utf8mb4_bin"})
 		case strings.Contains(sql, ".COLUMNS"):
 			row([]string{"t", "1", column, "int"})
 		}
@@ -46,7 +54,11 @@ type model struct {
 	now time.Time
 	// columns has the column of the table on each shard's server, or "" if that is down.
 	columns map[string]string
+	// liar names a shard that gets every read which it can answer, or is empty.
+	liar string
 }
+
+func (m *model) isLiar(c candidate) bool { return c.shard.target.Name == m.liar }
 
 func newModel(t *testing.T, shards int) *model {
 	topology := &discovery.Database{Name: "shop", DBName: "shop", Keyspace: &discovery.Keyspace{Name: "shop"}}
@@ -99,8 +111,20 @@ func (m *model) notify(shard string, succeeded bool) {
 // have.
 func (m *model) expect(what string, reads int, columns ...string) {
 	m.t.Helper()
+	if count := m.runReads(); count != reads {
+		m.t.Errorf("%s: %d reads, want %d", what, count, reads)
+	}
+	for i, s := range m.k.shards {
+		want := columns[min(i, len(columns)-1)]
+		if got := s.schema.Tables["t"].Columns[0].Name; got != want {
+			m.t.Fatalf("%s: shard %d has column %s, want %s", what, i, got, want)
+		}
+	}
+}
+
+// runReads runs the due reads, and returns their number.
+func (m *model) runReads() (count int) {
 	tracker := &Tracker{log: slog.New(slog.DiscardHandler)}
-	count := 0
 	for started := true; started; {
 		m.k.review(m.now, true)
 		due := m.k.startReads(m.t.Context(), m.now)
@@ -108,6 +132,9 @@ func (m *model) expect(what string, reads int, columns ...string) {
 		for _, r := range due {
 			count++
 			out := outcome{err: errors.New("down")}
+			if at := slices.IndexFunc(r.candidates, m.isLiar); at > 0 {
+				r.candidates[0], r.candidates[at] = r.candidates[at], r.candidates[0]
+			}
 			for _, c := range r.candidates {
 				if column := m.columns[c.shard.target.Name]; column != "" {
 					out = outcome{from: c, schema: schemaWith(m.t, column)}
@@ -118,15 +145,7 @@ func (m *model) expect(what string, reads int, columns ...string) {
 			r.cancel()
 		}
 	}
-	if count != reads {
-		m.t.Errorf("%s: %d reads, want %d", what, count, reads)
-	}
-	for i, s := range m.k.shards {
-		want := columns[min(i, len(columns)-1)]
-		if got := s.schema.Tables["t"].Columns[0].Name; got != want {
-			m.t.Fatalf("%s: shard %d has column %s, want %s", what, i, got, want)
-		}
-	}
+	return count
 }
 
 func (m *model) wait(d time.Duration) {

@@ -188,7 +188,7 @@ func (t *Tracker) finish(db *database, r *read, out outcome, now time.Time) {
 	changed := r.group.schema == nil || schema.Fingerprint != r.group.schema.Fingerprint
 	// Any other result may be due to DDL that only the source has run, so far.
 	// Code gets no credit from an announcement, because the source could have altered it since.
-	isUniform := r.group.uniform && !schema.AddsCode(r.group.schema)
+	isUniform := r.group.uniform && !needsConfirmation(r.group.schema, schema)
 	isForAll := !changed || schema.Fingerprint == r.group.fingerprint || isUniform
 	var difference shardschema.Changes
 	if !isForAll && r.group.schema != nil {
