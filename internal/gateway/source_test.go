@@ -158,6 +158,7 @@ func (b *importFixture) runAll(t *testing.T) {
 	t.Run("privileges", b.privileges)
 	t.Run("stored code", b.storedCode)
 	t.Run("accounts", b.accounts)
+	t.Run("own password", b.ownPassword)
 	t.Run("kill and load", b.killAndLoad)
 	t.Run("dump", b.dump)
 	t.Run("changes of the source", b.sourceChanges)
@@ -442,6 +443,36 @@ func (b *importFixture) accounts(t *testing.T) {
 	runOrRefuse(t, b.login(t, "owner", "app"), read+" => name its primary")
 	mustExec(t, b.root, "SET GLOBAL read_only = 0")
 	expect(t, b.login(t, "owner", "app"), read, "source")
+}
+
+// ownPassword tries to get a direct login to the source. MySQL cannot prepare SET PASSWORD.
+func (b *importFixture) ownPassword(t *testing.T) {
+	if !b.root.IsMariaDB() {
+		return
+	}
+	mustExec(t, b.root, "CREATE PROCEDURE app.evaluate(q TEXT) SQL SECURITY INVOKER "+
+		"EXECUTE IMMEDIATE CONCAT('SELECT ', q)")
+	if err := b.gw.schemas.Reload(t.Context(), "app"); err != nil {
+		t.Fatal(err)
+	}
+	const call = "CALL evaluate('1')"
+	b.newUser(t, "guarded", "SELECT, EXECUTE ON app.*")
+	earlier := firstValue(t, b.root, "SELECT GROUP_CONCAT(QUOTE(User)) FROM mysql.user")
+	runOrRefuse(t, b.login(t, "guarded", "app"), call)
+	account := firstValue(t, b.root, "SELECT User FROM mysql.user WHERE User NOT IN ("+earlier+")")
+	// This session stands for dynamic SQL that no gateway has recognized.
+	addr := b.gw.targets.Current().Databases["app"].Shards[0].Primary.Addr
+	direct, err := client.Dial(t.Context(), external.AsAccount(client.Config{Addr: addr, Password: "first"}, account))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer direct.Close()
+	runOrRefuse(t, direct, "SET PASSWORD = PASSWORD('mine') => 1524")
+
+	mustExec(t, b.root, "REVOKE RELOAD ON *.* FROM master")
+	b.newUser(t, "unguarded", "SELECT, EXECUTE ON app.*")
+	runOrRefuse(t, b.login(t, "unguarded", "app"), "SELECT v FROM note\n"+call+" => mysql.global_priv")
+	runOrRefuse(t, b.root, "GRANT RELOAD ON *.* TO master\nDROP PROCEDURE app.evaluate")
 }
 
 func (b *importFixture) killAndLoad(t *testing.T) {

@@ -7,11 +7,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/meta"
+	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // No gateway sees the dynamic SQL that a server runs. If it names a spread database or writes a
@@ -85,9 +87,14 @@ func (r *Runner) grantsOfDefiners(snap *discovery.Snapshot, database string) (li
 
 // CheckDynamicSQL refuses dynamic SQL that a server may run in a database, if another one on the
 // same servers has a privilege.UnsafeTarget for the user. It also refuses dynamic SQL that could
-// stop the replicas of a merged binlog for other tenants.
+// stop the replicas of a merged binlog for other tenants, or set a password on a source.
 func (r *Runner) CheckDynamicSQL(database string) error {
 	snap := r.meta.Targets.Current()
+	if db := snap.SourceDatabase(database); db != nil {
+		if err := r.checkSourceAccount(db); err != nil {
+			return err
+		}
+	}
 	vschemas := snap.VSchema
 	own := vschemas.Database(database)
 	if own == nil || !own.AllAtHome() {
@@ -107,4 +114,21 @@ func (r *Runner) CheckDynamicSQL(database string) error {
 			"grant SHARD_ADMIN, or move the database to a keyspace of its own")
 	}
 	return nil
+}
+
+// checkSourceAccount refuses dynamic SQL on the source of an import if it could change the password
+// of the user's account there. The user could then log in to the source, past the gateways.
+func (r *Runner) checkSourceAccount(db *discovery.Database) error {
+	usesImportsAccount := r.meta.Grants().Global().Has(grant.GlobalLevel)
+	if db.Import.GetSource().GetFlavor() != "mariadb" || usesImportsAccount {
+		return nil
+	}
+	definitions, err := r.queryShards(db.Name, external.ShowAccountSQL)
+	if err != nil || slices.ContainsFunc(definitions[topo.SourceShard], external.IsGuarded) {
+		return err
+	}
+	user := r.meta.User.Account()
+	return errcode.New(errcode.Unsupported, "dynamic SQL on this source, where it could run SET PASSWORD",
+		"give the import's account RELOAD, and SELECT and UPDATE on mysql.global_priv; then drop the source's "+
+			"account "+external.AccountFor(db.Import, user.Name.SQL(), user.Grants).Name)
 }

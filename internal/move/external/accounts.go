@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -33,6 +34,8 @@ type Account struct {
 	Grants grant.Set
 	// optional lists global privileges, which the account gets if the import's account has them.
 	optional []string
+	// runsUsersSQL is true for a forwarding account.
+	runsUsersSQL bool
 }
 
 // AccountFor returns the forwarding account of a user who has the given grants in the cluster: the
@@ -40,7 +43,8 @@ type Account struct {
 // never changes, and other grants need another account.
 func AccountFor(rec *topov1.Import, user string, grants grant.Set) Account {
 	given := withoutDefining(inImported(rec, grants), rec.GetSource().GetFlavor() == "mariadb")
-	return Account{Name: AccountPrefix(rec.GetWorkflow()) + digestOfGrants(user, given), Grants: given}
+	name := AccountPrefix(rec.GetWorkflow()) + digestOfGrants(user, given)
+	return Account{Name: name, Grants: given, runsUsersSQL: true}
 }
 
 // inImported returns what the account of a user with these grants has on a shard, in the imported
@@ -182,9 +186,36 @@ func (a Account) create(ctx context.Context, conn *client.Conn, login client.Con
 			return err
 		}
 	}
-	password := value.String(AsAccount(login, a.Name).Password)
-	_, err = conn.Exec(ctx, "ALTER USER "+account+" IDENTIFIED BY "+password+" ACCOUNT UNLOCK")
+	password := AsAccount(login, a.Name).Password
+	if a.runsUsersSQL && conn.IsMariaDB() {
+		// The import's account need not have access to the grant tables. See IsGuarded.
+		if err := setGuardedPassword(ctx, conn, a.Name, server.host, password); !isRefusal(err) {
+			return err
+		}
+	}
+	_, err = conn.Exec(ctx, "ALTER USER "+account+" IDENTIFIED BY "+value.String(password)+" ACCOUNT UNLOCK")
 	return err
+}
+
+// setGuardedPassword unlocks an account on MariaDB with a password that SET PASSWORD cannot change.
+func setGuardedPassword(ctx context.Context, conn *client.Conn, user, host, password string) error {
+	server, _, err := flavor.Detect(conn.ServerVersion())
+	if err != nil {
+		return err
+	}
+	statements := server.SetPasswords(flavor.Account{User: user, Host: host}, []string{password},
+		flavor.PasswordOptions{Protect: true})
+	return conn.ExecAll(ctx, append(statements, flavor.ReloadAccounts,
+		"ALTER USER "+value.String(user)+"@"+value.String(host)+" ACCOUNT UNLOCK")...)
+}
+
+// ShowAccountSQL selects the definition of the session's own account. It needs no privilege.
+const ShowAccountSQL = "SHOW CREATE USER"
+
+// IsGuarded reports whether a forwarding account on MariaDB cannot use SET PASSWORD. definition is
+// the result of ShowAccountSQL. Only the guard gives such an account a second login method.
+func IsGuarded(definition string) bool {
+	return parse.Lexemes([]byte(definition), parse.Mode{MariaDB: true}).Has("OR")
 }
 
 func isRefusal(err error) bool { return errno.Of(err) != 0 && !errno.IsTransient(err) }
