@@ -128,6 +128,17 @@ func decodeTopology(records []archive.Record) (*Topology, error) {
 	return t, nil
 }
 
+// Code returns the records of package coderegistry by their keys.
+func (t *Topology) Code() map[string][]byte {
+	records := map[string][]byte{}
+	for _, r := range t.Global {
+		if strings.HasPrefix(r.Key, topo.CodeRange) {
+			records[r.Key] = r.Value
+		}
+	}
+	return records
+}
+
 // isSwitching reports whether a table had its new placement in the vschema, while a shard may have
 // had its old rows.
 func (t *Topology) isSwitching() bool {

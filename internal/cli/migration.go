@@ -44,7 +44,7 @@ func (f *onlineFlags) register(cmd *cobra.Command) {
 
 // isOnline validates the flags and reports whether they ask for online schema changes.
 func (f *onlineFlags) isOnline(cmd *cobra.Command) (bool, error) {
-	excluded := []string{"shards", "reassign-definers", "allow-blocking"}
+	excluded := []string{"shards", "reassign-definers", "accept-code", "allow-blocking"}
 	switch f.strategy {
 	case ddl.Auto, ddl.Online:
 	case ddl.Atomic, ddl.Direct:

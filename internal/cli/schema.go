@@ -173,7 +173,7 @@ func (a *app) schemaShow() *cobra.Command {
 }
 
 func (a *app) schemaApply() *cobra.Command {
-	var sql, file string
+	var sql, file, acceptCode string
 	var shards []string
 	var dryRun, reassign, allowBlocking bool
 	var online onlineFlags
@@ -193,16 +193,17 @@ func (a *app) schemaApply() *cobra.Command {
 		Args: exactArgs("DATABASE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			text, err := a.readStatements(sql, file)
-			if reassign && sql+file != "" {
-				return usagef("--reassign-definers excludes --sql and --file")
-			} else if err != nil && !reassign {
+			needsNoSQL := reassign || acceptCode != ""
+			if needsNoSQL && sql+file != "" {
+				return usagef("--reassign-definers and --accept-code exclude --sql and --file")
+			} else if err != nil && !needsNoSQL {
 				return err
 			}
 			direct := func(text string) error {
 				return a.applyDirect(cmd, &controlv1.ApplySchemaRequest{
 					Database: &args[0], Sql: &text, Shards: shards, DryRun: &dryRun, ReassignDefiners: &reassign,
 					Direct:        flagIfSet(cmd, "strategy", online.strategy == ddl.Direct),
-					AllowBlocking: &allowBlocking,
+					AllowBlocking: &allowBlocking, AcceptCode: flagIfSet(cmd, "accept-code", acceptCode),
 				})
 			}
 			switch isOnline, err := online.isOnline(cmd); {
@@ -225,6 +226,9 @@ func (a *app) schemaApply() *cobra.Command {
 		"let an ALTER TABLE that cannot run online block the writes of a large table")
 	cmd.Flags().BoolVar(&reassign, "reassign-definers", false,
 		"give the database's owner the views, routines, triggers and events of foreign or dropped definers")
+	cmd.Flags().StringVar(&acceptCode, "accept-code", "",
+		"print and accept the views and stored code that an operation has refused with this digest")
+	cmd.MarkFlagsMutuallyExclusive("reassign-definers", "accept-code")
 	return cmd
 }
 
@@ -265,6 +269,9 @@ func (a *app) printSchemaResults(res *controlv1.ApplySchemaResponse) error {
 	}
 	for _, line := range res.GetEstimates() {
 		fmt.Fprintln(a.Out, "--", line)
+	}
+	if len(res.GetResults()) == 0 { // as for --accept-code
+		return nil
 	}
 	var rows [][]string
 	for _, r := range res.GetResults() {

@@ -58,6 +58,9 @@ func (s keyspaceService) ApplySchema(
 	ctx context.Context, req *connect.Request[controlv1.ApplySchemaRequest],
 ) (*connect.Response[controlv1.ApplySchemaResponse], error) {
 	m := req.Msg
+	if m.GetAcceptCode() != "" { // the database may be in the trash or in a backup
+		return respond(s.schemas().AcceptCode(ctx, m))
+	}
 	d, err := s.database(ctx, m.GetDatabase())
 	if err != nil {
 		return nil, err

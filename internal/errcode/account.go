@@ -36,6 +36,7 @@ const (
 	RoleNotGranted      Code = 1490 // role, account
 	UnregisteredCode    Code = 1491 // object
 	CodeLeavesShards    Code = 1492 // object, what
+	UnvouchedCode       Code = 1493 // database, objects, remedy
 )
 
 func accountErrors() []Info {
@@ -196,5 +197,12 @@ func accountErrors() []Info {
 			Cause: "Only a database's own shards define its views, functions and triggers, so they cannot use others.",
 			Hint: "Give both databases the same home with `pelorus database move --beside`, spread the object's " +
 				"database, or use a procedure."},
+		{Code: UnvouchedCode, Errno: errno.PrivilegeNeeded, RPC: FailedPrecondition,
+			Text: "database %s has code that was not defined through Pelorus, and cannot reach other shards: %s; %s",
+			Args: []string{"database", "objects", "remedy"},
+			Cause: "The operation would copy views or stored code, or let gateways run them, on the word of one " +
+				"server. They were defined directly on a server, by dynamic SQL that a server ran, or while etcd " +
+				"was down. A stolen host could do that too.",
+			Hint: "Review and accept the code with the command in the message, and repeat the operation."},
 	}
 }

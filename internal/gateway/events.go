@@ -17,7 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/schema/eventqueue"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 )
 
@@ -44,7 +43,7 @@ func (g *gateway) executeEvent(ctx context.Context, database string, e *eventque
 	if account == nil || !strings.HasPrefix(user, flavor.UserAccountPrefix) {
 		return fmt.Errorf("its definer %s is no user; run `pelorus schema apply --reassign-definers`", e.Event.Definer)
 	}
-	if err := g.checkRegistered(ctx, database, e.Event); err != nil {
+	if err := g.checkRegistered(ctx, database, e); err != nil {
 		return err
 	}
 	near, far := net.Pipe()
@@ -68,9 +67,9 @@ func (g *gateway) executeEvent(ctx context.Context, database string, e *eventque
 }
 
 // checkRegistered refuses an event that only the queue of its server vouches for.
-func (g *gateway) checkRegistered(ctx context.Context, database string, event *catalog.Routine) error {
+func (g *gateway) checkRegistered(ctx context.Context, database string, e *eventqueue.Execution) error {
 	const timeout = 15 * time.Second
 	ctx, cancel := g.topo.WithTimeout(ctx, timeout, 2)
 	defer cancel()
-	return g.code.Check(ctx, database, event, g.shared.MariaDB)
+	return g.code.Check(ctx, database, e.Event, e.TimeZone, g.shared.MariaDB)
 }

@@ -55,13 +55,16 @@ func (f forger) expectRefusal(t *testing.T, database, sql, code string) {
 	}
 }
 
-// queue adds an execution of an event, and waits until a gateway has claimed it.
-func (f forger) queue(t *testing.T, name, id, body string) {
+// queue adds an execution of an event, and waits until a gateway has claimed it. It has the event's
+// settings, except where changes, which is a list of old and new texts, replaces their columns.
+func (f forger) queue(t *testing.T, name, id, body string, changes ...string) {
 	t.Helper()
+	const columns = "SQL_MODE, TIME_ZONE, CHARACTER_SET_CLIENT, COLLATION_CONNECTION"
+	settings := strings.NewReplacer(changes...).Replace(columns)
 	mustExec(t, f.server, fmt.Sprintf("INSERT INTO _pelorus.event_queue (db, id, name, definer, sql_mode, "+
 		"time_zone, client_charset, connection_collation, body, due, is_last, pending, created_at) "+
-		"VALUES ('tools', '%s', '%s', '%s@%%', '', 'SYSTEM', 'utf8mb4', 'utf8mb4_bin', %s, 1, TRUE, 1, NOW())",
-		id, name, f.root, value.String(body)))
+		"SELECT 'tools', '%s', EVENT_NAME, '%s@%%', %s, %s, 1, TRUE, 1, NOW() FROM information_schema.EVENTS "+
+		"WHERE EVENT_SCHEMA = 'tools' AND EVENT_NAME = '%s'", id, f.root, settings, value.String(body), name))
 	awaitCatalog(t, "a claim", func() bool {
 		return firstValue(t, f.server, "SELECT pending FROM _pelorus.event_queue WHERE id = '"+id+"'") == "0"
 	})
@@ -77,6 +80,12 @@ func (f forger) event(t *testing.T) {
 		"CREATE EVENT careful"+define+fmt.Sprintf(careful, "WHERE id = 1"))
 	f.queue(t, "genuine", "forged", theft)
 	f.queue(t, "careful", "shortened", fmt.Sprintf(careful, "/*!999998 WHERE id = 1 */"))
+	// Each of these would log a second row.
+	f.queue(t, "genuine", "mode", body, "SQL_MODE", "'PIPES_AS_CONCAT'")
+	f.queue(t, "genuine", "zone", body, "TIME_ZONE", "'+05:00'")
+	f.queue(t, "genuine", "charset", body, "CHARACTER_SET_CLIENT", "'latin1'")
+	f.queue(t, "genuine", "collation", body, "COLLATION_CONNECTION", "'utf8mb4_bin'")
+	f.queue(t, "genuine", "hint", strings.Replace(body, "EXECUTE", "/*+ SET_VAR(sql_mode = '') */ EXECUTE", 1))
 	// This shows that a row of the same form does run, and takes longer than the theft would.
 	f.queue(t, "genuine", "control", body)
 	f.awaitLog(t, "replayed", "2")
@@ -96,6 +105,13 @@ func (f forger) procedure(t *testing.T) {
 		mustExec(t, f.server, fmt.Sprintf("CREATE %s PROCEDURE forged%d() %s", f.definer, i, body))
 		f.expectRefusal(t, "tools", fmt.Sprintf("CALL forged%d()", i), "PLR1491")
 	}
+	// Under this mode, the literal is a name.
+	quoted := `() BEGIN DECLARE q TEXT DEFAULT 'DO 1'; SET @other = "q"; ` + dynamic("@sql") + "; END"
+	mustExec(t, f.dial(t, "tools"), "CREATE PROCEDURE quoted"+quoted)
+	expectAll(t, connect(t, f.servers[0].Addr, "tools"), "DROP PROCEDURE quoted", "SET sql_mode = 'ANSI_QUOTES'",
+		"CREATE "+f.definer+" PROCEDURE quoted"+quoted)
+	f.expectRefusal(t, "tools", "DO 1", "<nil>")
+	runOrRefuse(t, f.dial(t, "tools"), "SET @sql = 'DELETE FROM app.vault'\nCALL quoted() => PLR1491")
 	// Code that stays on its own shard needs no record.
 	mustExec(t, f.server, "CREATE "+f.definer+" PROCEDURE modest() "+
 		dynamic("'SET @n = (SELECT 7 + COUNT(*) FROM till)'"))
@@ -199,7 +215,13 @@ func (b *fixture) honestCode(t *testing.T) {
 		"/*!50106 CREATE*/ /*!50117 DEFINER=`root`@`%`*/ /*!50106 EVENT dumped"+soon+"DO "+log("dumped")+" */",
 		"CREATE EVENT unnamed"+later+"DO "+log("renamed"), "ALTER EVENT unnamed"+soon+"RENAME TO renamed",
 		"CREATE EVENT rewritten"+later+"DO DO 1", "ALTER EVENT rewritten"+soon+"DO "+log("rewritten"))
-	for _, name := range []string{"versions", "dumped", "renamed", "rewritten"} {
+	// Each statement leaves some of its session's settings in the event.
+	expectAll(t, b.dial(t, "app"), "SET NAMES latin1, sql_mode = 'TRADITIONAL', time_zone = '+1:00'",
+		"CREATE EVENT altered"+later+"DO "+log("altered"), "CREATE EVENT redone"+later+"DO DO 1",
+		"ALTER EVENT redone DO "+log("redone"))
+	expectAll(t, b.dial(t, "app"), "ALTER EVENT altered"+soon,
+		"ALTER EVENT redone ON SCHEDULE EVERY 1 DAY STARTS NOW() + INTERVAL 3 SECOND", "ALTER EVENT redone COMMENT 'x'")
+	for _, name := range []string{"versions", "dumped", "renamed", "rewritten", "altered", "redone"} {
 		b.awaitLog(t, name, "2")
 	}
 }

@@ -44,7 +44,7 @@ const RehearsalsRange = "rehearsals/"
 // them. Nothing copies it, so a restored cluster never deletes a log of the original.
 const BinlogsRange = "merged_binlogs/"
 
-// CodeRange holds the digests of procedures and events; see package coderegistry.
+// CodeRange holds the digests of views and stored code; see package coderegistry.
 const CodeRange = "code/"
 
 // DatabaseNamesRange is the index that gives the keyspace of each database.

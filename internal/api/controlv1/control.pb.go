@@ -2296,6 +2296,9 @@ type ApplySchemaRequest struct {
 	DryRun *bool    `protobuf:"varint,4,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
 	// reassign_definers replaces sql. See TabletService.ReassignDefiners.
 	ReassignDefiners *bool `protobuf:"varint,60,opt,name=reassign_definers,json=reassignDefiners" json:"reassign_definers,omitempty"`
+	// accept_code replaces sql. It is the digest with which an operation has refused views or stored
+	// code that have no record. The response has their definitions. The database need not exist.
+	AcceptCode *string `protobuf:"bytes,61,opt,name=accept_code,json=acceptCode" json:"accept_code,omitempty"`
 	// direct runs each statement on all shards at once, so that it can fail on only some of them.
 	// Otherwise, unless shards is set, a DDL statement changes all shards or none.
 	Direct *bool `protobuf:"varint,5,opt,name=direct" json:"direct,omitempty"`
@@ -2368,6 +2371,13 @@ func (x *ApplySchemaRequest) GetReassignDefiners() bool {
 		return *x.ReassignDefiners
 	}
 	return false
+}
+
+func (x *ApplySchemaRequest) GetAcceptCode() string {
+	if x != nil && x.AcceptCode != nil {
+		return *x.AcceptCode
+	}
+	return ""
 }
 
 func (x *ApplySchemaRequest) GetDirect() bool {
@@ -7517,13 +7527,15 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x16\n" +
 	"\x06tablet\x18\x03 \x01(\tR\x06tablet\x126\n" +
-	"\x06tables\x18\x04 \x03(\v2\x1e.pelorus.tablet.v1.TableSchemaR\x06tables\"\xdf\x01\n" +
+	"\x06tables\x18\x04 \x03(\v2\x1e.pelorus.tablet.v1.TableSchemaR\x06tables\"\x80\x02\n" +
 	"\x12ApplySchemaRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12\x16\n" +
 	"\x06shards\x18\x03 \x03(\tR\x06shards\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12+\n" +
-	"\x11reassign_definers\x18< \x01(\bR\x10reassignDefiners\x12\x16\n" +
+	"\x11reassign_definers\x18< \x01(\bR\x10reassignDefiners\x12\x1f\n" +
+	"\vaccept_code\x18= \x01(\tR\n" +
+	"acceptCode\x12\x16\n" +
 	"\x06direct\x18\x05 \x01(\bR\x06direct\x12%\n" +
 	"\x0eallow_blocking\x18\x06 \x01(\bR\rallowBlocking\"\xcc\x01\n" +
 	"\x13ApplySchemaResponse\x12\x1e\n" +

@@ -2,50 +2,128 @@ package ddl
 
 import (
 	"cmp"
+	"context"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 const (
 	registerTimeout = 3 * time.Second
+	settingsTimeout = 10 * time.Second
 	// recordBytes is about what a record of package coderegistry takes in etcd.
 	recordBytes = 512
 )
 
-// register records the procedure or event that q defines, so that it may use other shards.
+// register records the view or stored code that q defines, so that it may reach other shards.
 func (r *Runner) register(q Statement) error {
 	x := sqlddl.Of(q.Tree)
 	if !coderegistry.Concerns(x) {
-		return nil
+		return r.registerRenames(x)
 	}
-	db := q.Snapshot.VSchema.Database(r.databaseOfDDL(x))
-	if db == nil {
-		return nil // the statement fails
+	db := q.Snapshot.Databases[r.databaseOfDDL(x)]
+	if db == nil || db.OnSource() {
+		return nil // the statement fails, or the import registers the code
 	}
-	definer := cmp.Or(r.stmt.definer, r.meta.User.Account())
-	st := coderegistry.Statement{
-		Database: db.Name, SQL: q.SQL, Tree: x, Mode: r.back.Mode,
-		Charset: cmp.Or(r.vars.Conversion().Charset, "utf8mb4"),
-		Definer: privilege.AccountName(definer.Name, db.Keyspace),
-	}
-	if to := x.Stored.RenameTo; to.Name.Name != "" {
-		st.RenameTo = cmp.Or(to.Schema.Name, r.back.Route.Scope.Database)
-	}
-
-	err := r.admitRecord(q, st.Database)
+	err := r.admitRecord(q, db.Name)
 	if err == nil {
-		ctx, cancel := r.meta.Topo.WithTimeout(r.back.WaitContext(), registerTimeout, 4)
-		defer cancel()
-		err = coderegistry.Register(ctx, r.meta.Topo, st)
+		err = r.registerIn(db, q)
 	}
 	if err != nil {
-		return errcode.Refused("cannot register %s, which therefore cannot use other shards: %v; "+
-			"repeat its definition later", x.Name.Name.Name, err)
+		return errcode.Refused("cannot register the %s, which therefore cannot reach other shards: %v; "+
+			"repeat its definition later", strings.ToLower(x.Object), err)
+	}
+	return nil
+}
+
+func (r *Runner) registerIn(db *discovery.Database, q Statement) (err error) {
+	definer := cmp.Or(r.stmt.definer, r.meta.User.Account())
+	st := coderegistry.Statement{
+		Database: db.Name, DBName: db.DBName, SQL: q.SQL, Tree: sqlddl.Of(q.Tree), Mode: r.back.Mode,
+		Definer: privilege.AccountName(definer.Name, db.Keyspace.Name),
+	}
+	if current := q.Snapshot.Databases[r.back.Route.Scope.Database]; current != nil {
+		st.DefaultDBName = current.DBName
+	}
+	if to := st.Tree.Stored.RenameTo; to.Name.Name != "" {
+		st.RenameTo = cmp.Or(to.Schema.Name, r.back.Route.Scope.Database)
+	}
+	if db.Keyspace.Renamed.Affects(q.SQL) && len(db.Shards) > 0 {
+		if st.SQL, err = r.back.ForServer(db.Shards[0], q.SQL); err != nil {
+			return err
+		}
+		tree, err := parse.Parse(st.SQL, st.Mode)
+		if err != nil {
+			return err
+		}
+		st.Tree = sqlddl.Of(tree)
+	}
+	if st.Settings, err = r.readSettings(db); err != nil {
+		return err
+	}
+	ctx, cancel := r.meta.Topo.WithTimeout(r.back.WaitContext(), registerTimeout, 4)
+	defer cancel()
+	return coderegistry.Register(ctx, r.meta.Topo, st)
+}
+
+// readSettings returns the settings that a server of db would save with a definition. Only servers
+// know their defaults. The home is asked last, so that it cannot choose what its own record says.
+func (r *Runner) readSettings(db *discovery.Database) (settings coderegistry.Settings, err error) {
+	home := db.HomeShard()
+	witnesses := slices.DeleteFunc(slices.Clone(db.Keyspace.Shards), func(s *discovery.Shard) bool {
+		isHome := home != nil && s.Is(home)
+		return s.Primary == nil || !s.Primary.Healthy() || isHome
+	})
+	witnesses = witnesses[:min(len(witnesses), 1)]
+	if home != nil && home.Primary != nil {
+		witnesses = append(witnesses, home)
+	}
+	err = errcode.New(errcode.NoPrimary, db.Keyspace.Name)
+	for _, shard := range witnesses {
+		if settings, err = r.readSettingsOn(shard.Primary.Pool); err == nil {
+			break
+		}
+	}
+	return settings, err
+}
+
+func (r *Runner) readSettingsOn(server *pool.Pool) (settings coderegistry.Settings, _ error) {
+	ctx, cancel := context.WithTimeout(r.back.WaitContext(), settingsTimeout)
+	defer cancel()
+	c, err := server.Acquire(ctx, pool.Request{Use: pool.Overflow, Settings: r.back.Settings})
+	if err != nil {
+		return settings, err
+	}
+	defer c.Release()
+	err = c.Conn.EachRow(ctx, coderegistry.SettingsSQL+" LIMIT 1", func(row []string) {
+		settings = coderegistry.SettingsOf(row)
+	})
+	return settings, err
+}
+
+// registerRenames keeps the records of views and triggers valid after x, which may be nil.
+func (r *Runner) registerRenames(x *parse.DDLStmt) error {
+	renames := coderegistry.RenamesOf(x, func(qualifier string) string {
+		return cmp.Or(qualifier, r.back.Route.Scope.Database)
+	})
+	if len(renames) == 0 {
+		return nil
+	}
+	ctx, cancel := r.meta.Topo.WithTimeout(r.back.WaitContext(), registerTimeout, 4)
+	defer cancel()
+	// The copy suffices, and so the rename of a table without triggers does not depend on etcd.
+	if err := r.cfg.Code.Copy().RegisterRenames(ctx, r.meta.Topo, renames); err != nil {
+		return errcode.Refused("cannot register the renamed views and triggers, which therefore cannot reach "+
+			"other shards: %v; repeat their definitions later", err)
 	}
 	return nil
 }

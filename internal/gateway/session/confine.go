@@ -19,7 +19,7 @@ import (
 func (h codeHost) CheckRegistered(database string, procedure *catalog.Routine) error {
 	// No privilege is needed to skip the rate limit, because this rarely reads etcd.
 	return h.s.meta.WithTopo(0, func(ctx context.Context) error {
-		return h.s.shared.Code.Check(ctx, database, procedure, h.s.shared.MariaDB)
+		return h.s.shared.Code.Check(ctx, database, procedure, "", h.s.shared.MariaDB)
 	})
 }
 

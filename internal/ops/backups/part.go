@@ -102,7 +102,9 @@ func (m *Manager) withPart(f func(*partRestore, context.Context) error) func(con
 			return err
 		}
 		err := f(r, ctx)
-		for _, code := range []errcode.Code{errcode.NotInArchive, errcode.RestoreTargetExists, errcode.CannotCopy} {
+		for _, code := range []errcode.Code{
+			errcode.NotInArchive, errcode.RestoreTargetExists, errcode.CannotCopy, errcode.UnvouchedCode,
+		} {
 			if errcode.Has(err, code) {
 				return run.Permanent(err)
 			}

@@ -448,6 +448,9 @@ func (p *pass) stage(ctx context.Context, contents *tabletv1.ExtractContents) er
 		}
 	}
 	contents.Tables = tables
+	if err := p.vouchFor(ctx, p.source, contents.GetObjects().GetObjects()); err != nil {
+		return err
+	}
 	if p.table == "" {
 		if err := p.createDatabase(ctx, contents.GetCollation()); err != nil {
 			return err

@@ -334,6 +334,24 @@ func (r *partRestore) advanceOwnSequences(
 	return nil
 }
 
+// vouchFor refuses the objects of a backup that the cluster had no record of, then or now. Any
+// agent of the shard can have written the backup, and another one has read it.
+func (r *partRestore) vouchFor(ctx context.Context, o *original, objects []*stored.Object) error {
+	if len(objects) == 0 {
+		return nil
+	}
+	repo, err := r.sourceRepo(r.spec.GetSource())
+	if err != nil {
+		return err
+	}
+	archived, err := backup.Archive{Repo: repo, Cluster: r.plan.GetCluster()}.Topology(ctx, r.plan.GetSnapshot())
+	if err != nil {
+		return err
+	}
+	return coderegistry.Vouch(ctx, r.Topo, coderegistry.DatabaseOf(o.Database), objects,
+		coderegistry.Evidence{Archived: archived.Code()})
+}
+
 // createObjects creates the views and stored code, with the name of the copy in place of the
 // original's. Those of the original's owner pass to the copy's owner, and all others keep their
 // definers.
@@ -372,7 +390,8 @@ func (r *partRestore) createObjects(ctx context.Context, o *original, contents *
 			code = append(code, translated)
 		}
 	}
-	if err := coderegistry.RegisterObjects(ctx, r.Topo, d.Name, slices.Concat(code, events)); err != nil {
+	err = coderegistry.RegisterObjects(ctx, r.Topo, coderegistry.DatabaseOf(d), slices.Concat(code, events, views))
+	if err != nil {
 		return err
 	}
 	if len(events) > 0 {

@@ -17,7 +17,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -112,6 +114,26 @@ func (r *restore) definition(
 		rec.DbName = &d.DBName
 	}
 	return rec, vschema, notes, nil
+}
+
+// restoreCodeRecords gives the restored databases the records that their code had at the restore
+// point. It asks no server, so a forged backup gains no record.
+func (r *restore) restoreCodeRecords(ctx context.Context, k *restoredKeyspace) error {
+	archived, err := r.topology(ctx)
+	if err != nil {
+		return err
+	}
+	records := coderegistry.Records(archived.Code())
+	for original, name := range k.names {
+		account := func(same string) string { return same }
+		if k.name != k.original { // see finishTransactions
+			account = func(string) string { return users.OwnerDefiner(k.name, name) }
+		}
+		if err := records.Carry(ctx, r.Topo, original, name, account); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // createDatabases stores the most likely version of each database that the keyspace lacks. Agents

@@ -148,6 +148,9 @@ func (r *restore) finishTransactions(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		if err := r.restoreCodeRecords(ctx, k); err != nil {
+			return err
+		}
 		if err := r.repairIndexes(ctx, k); err != nil {
 			return err
 		}

@@ -25,7 +25,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
-	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -192,16 +191,17 @@ func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, pla
 		}
 		errs = append(errs, obstacles...)
 	}
-	scope := r.scope(part)
+	// The scope depends on the objects that are recorded so far.
+	ofSources, first, err := r.readSources(ctx, find, part, plan)
+	if err != nil {
+		return err
+	}
+	errs = append(errs, r.vouchFor(ctx, part, plan.Objects, ofSources))
 	recordObjects(part, plan, existing)
 	r.markHomeOnly(part, plan)
 	errs = append(errs, r.findInertEvents(ctx, part, plan))
 	errs = append(errs, r.planTriggers(ctx, part, plan))
 
-	first, err := r.objectSource(ctx, part)
-	if err != nil {
-		return err
-	}
 	recorded := stored.Index(part.GetObjects())
 	onEveryShard := func(list []*stored.Object) []*stored.Object {
 		return slices.DeleteFunc(slices.Clone(list), func(o *stored.Object) bool {
@@ -209,22 +209,13 @@ func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, pla
 		})
 	}
 	sources := part.GetSources()
-	obstacles := make([]error, len(sources))
-	if err := cmp.Or(shards.ForEach(ctx, len(sources), func(i int) error {
-		if i == first {
-			return nil
+	for i, selected := range ofSources {
+		if i != first {
+			errs = append(errs,
+				checkSameObjects(onEveryShard(plan.Objects), onEveryShard(selected), sources[first], sources[i]))
 		}
-		other, err := r.readObjects(ctx, find, sources[i])
-		if err == nil {
-			selected := stored.Select(other, scope).Objects
-			obstacles[i] = checkSameObjects(onEveryShard(plan.Objects), onEveryShard(selected), sources[first],
-				sources[i])
-		}
-		return err
-	})...); err != nil {
-		return err
 	}
-	return errors.Join(append(errs, obstacles...)...)
+	return errors.Join(errs...)
 }
 
 // checkSameObjects reports the objects in which two sources differ.
@@ -371,7 +362,8 @@ func (j *Job) objectWriter(
 		var plain, linked []*tabletv1.ApplyObjectsRequest
 		for _, writer := range writers {
 			req := writer.request(m.GetTargets()[at], fl)
-			if err := j.registerCode(ctx, writer.part, m.GetTargets()[at], req.GetCreate()); err != nil {
+			err := writer.registrar.register(ctx, j.Topo, writer.part, m.GetTargets()[at], req.GetCreate())
+			if err != nil {
 				return err
 			}
 			switch {
@@ -390,17 +382,6 @@ func (j *Job) objectWriter(
 	}, nil
 }
 
-// registerCode lets the procedures and events that enter another database use other shards. Code
-// that stays in its database has its records already, and the source must not add any.
-func (j *Job) registerCode(
-	ctx context.Context, part *reshardv1.Movement, shard *reshardv1.MovementEnd, objects []*stored.Object,
-) error {
-	if len(objects) == 0 || move.Reshards(part) || move.KindOf(part) == move.KindDatabase {
-		return nil
-	}
-	return coderegistry.RegisterObjects(ctx, j.Topo, move.DatabaseOf(move.EndOn(part.GetTargets(), shard)), objects)
-}
-
 // partWriter builds the requests of objectWriter for one part.
 type partWriter struct {
 	part    *reshardv1.Movement
@@ -410,7 +391,8 @@ type partWriter struct {
 	// shardDefiner gives StoredObject.shard_definer.
 	shardDefiner func(*stored.Object) *string
 	// home is the index of the target that gets the objects with MovedObject.home_only.
-	home int
+	home      int
+	registrar registrar
 }
 
 // request returns the request for the shard of a target, or nil if there is nothing to do.

@@ -1,19 +1,26 @@
 package movement
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
 	"strings"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
 	"github.com/pelorusdb/pelorus/internal/schema/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // checkStoredCode returns an obstacle for all stored code that would not work on managed MariaDB
@@ -49,6 +56,102 @@ func checkStoredCode(
 		return err
 	}
 	return errors.Join(obstacles...)
+}
+
+// Vouch is coderegistry.Vouch with a refusal as an obstacle.
+func Vouch(
+	ctx context.Context, t *topo.Topo, d coderegistry.Database, objects []*stored.Object, shards [][]*stored.Object,
+) error {
+	err := coderegistry.Vouch(ctx, t, d, objects, coderegistry.Evidence{Shards: shards})
+	if refusal, ok := errors.AsType[*coderegistry.Refusal](err); ok {
+		return preflight.Obstacle(refusal.Objects,
+			"the code was not defined through Pelorus, and a stolen host could have forged it", refusal.Remedy)
+	}
+	return err
+}
+
+// vouchFor checks the objects that a part takes from its sources. shards has those of each source.
+// The administrators of an import's source are trusted.
+func (j *Job) vouchFor(
+	ctx context.Context, part *reshardv1.Movement, objects []*stored.Object, shards [][]*stored.Object,
+) error {
+	source := part.GetSources()[0]
+	if IsExternal(source) {
+		return nil
+	}
+	return Vouch(ctx, j.Topo, databaseOf(source), objects, shards)
+}
+
+// readSources returns the selected objects of each source of a part. first is the index of the one
+// from which the plan has come.
+func (r *review) readSources(
+	ctx context.Context, find shards.PrimaryFinder, part *reshardv1.Movement, plan *objectPlan,
+) (objects [][]*stored.Object, first int, err error) {
+	if first, err = r.objectSource(ctx, part); err != nil {
+		return nil, 0, err
+	}
+	scope := r.scope(part)
+	objects = make([][]*stored.Object, len(part.GetSources()))
+	objects[first] = plan.Objects
+	err = cmp.Or(shards.ForEach(ctx, len(objects), func(i int) error {
+		if i == first {
+			return nil
+		}
+		other, err := r.readObjects(ctx, find, part.GetSources()[i])
+		if err == nil {
+			objects[i] = stored.Select(other, scope).Objects
+		}
+		return err
+	})...)
+	return objects, first, err
+}
+
+func databaseOf(e *reshardv1.MovementEnd) coderegistry.Database {
+	return coderegistry.Database{Name: move.DatabaseOf(e), DBName: e.GetDatabase()}
+}
+
+// registrar records the objects that enter another database. Code that stays in its database has
+// its records already. It is safe for concurrent use.
+type registrar struct {
+	mu sync.Mutex
+	// done has what the other targets of a part have registered, and need not be written again.
+	done map[[3]string]bool
+}
+
+// register must precede the creation of vouched objects on a target.
+func (r *registrar) register(
+	ctx context.Context, t *topo.Topo, part *reshardv1.Movement, shard *reshardv1.MovementEnd, objects []*stored.Object,
+) error {
+	staysInDatabase := move.Reshards(part) || move.KindOf(part) == move.KindDatabase
+	if len(objects) == 0 || staysInDatabase || IsExternal(shard) {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	keyOf := func(o *stored.Object) [3]string { return [3]string{o.GetKind(), o.GetName(), o.GetSqlMode()} }
+	var added []*stored.Object
+	for _, o := range objects {
+		if r.done[keyOf(o)] {
+			continue
+		}
+		// A target replaces a collation that only the other flavor has.
+		if IsExternal(part.GetSources()[0]) {
+			o = proto.CloneOf(o)
+			o.CollationConnection = nil
+		}
+		added = append(added, o)
+	}
+	err := coderegistry.RegisterObjects(ctx, t, databaseOf(move.EndOn(part.GetTargets(), shard)), added)
+	if err != nil {
+		return err
+	}
+	if r.done == nil {
+		r.done = map[[3]string]bool{}
+	}
+	for _, o := range added {
+		r.done[keyOf(o)] = true
+	}
+	return nil
 }
 
 // insistsOnOtherEngine reports whether a call of the code would fail on a server that enforces

@@ -332,8 +332,15 @@ func (j *Job) restoreTriggers(ctx context.Context, w *run.Work) error {
 		if err != nil {
 			return err
 		}
-		if err := r.planTriggers(ctx, part, plan); err != nil {
-			return preflight.Report(err)
+		ofSources, _, err := r.readSources(ctx, r.Primary, part, plan)
+		if err != nil {
+			return err
+		}
+		isOther := func(o *stored.Object) bool { return o.GetKind() != stored.Trigger }
+		triggers := slices.DeleteFunc(slices.Clone(plan.Objects), isOther)
+		err = preflight.Report(r.vouchFor(ctx, part, triggers, ofSources), r.planTriggers(ctx, part, plan))
+		if err != nil {
+			return err
 		}
 		plans[move.SourceDatabase(part)] = plan
 		w.Progress()

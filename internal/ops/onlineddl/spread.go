@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -263,8 +264,16 @@ type definedObjects struct {
 	code []*stored.Object
 }
 
-// readObjects lists the objects on the home shard. Its error may be a list of obstacles.
-func (j *job) readObjects(ctx context.Context, s spreading) (out definedObjects, _ error) {
+// readObjects returns the objects that the other shards may get. Its error may be a list of
+// obstacles.
+func (j *job) readObjects(ctx context.Context, s spreading) (definedObjects, error) {
+	objects, err := j.listObjects(ctx, s)
+	database := coderegistry.Database{Name: s.Name, DBName: s.DBName}
+	return objects, errors.Join(err, movement.Vouch(ctx, j.Topo, database, objects.code, nil))
+}
+
+// listObjects lists the objects on the home shard. Its error may be a list of obstacles.
+func (j *job) listObjects(ctx context.Context, s spreading) (out definedObjects, _ error) {
 	home, err := j.Primary(ctx, s.Keyspace, s.Shards[0])
 	if err != nil {
 		return out, err

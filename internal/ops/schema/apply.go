@@ -293,10 +293,12 @@ func (c Client) ReassignDefiners(
 	}
 	slices.Sort(resp.Statements)
 	resp.Statements = slices.Compact(resp.Statements)
-	if !m.GetDryRun() {
-		c.announce(ctx, bus.SchemaChange{Database: m.GetDatabase()})
+	if m.GetDryRun() {
+		return resp, nil
 	}
-	return resp, nil
+	resp.Warnings, err = c.registerReassigned(ctx, m.GetDatabase())
+	c.announce(ctx, bus.SchemaChange{Database: m.GetDatabase()})
+	return resp, err
 }
 
 // announce waits until the gateways have reloaded what has changed.

@@ -142,10 +142,5 @@ func (c Client) ReassignOn(
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range listed.Msg.GetDatabases() {
-		if err := c.registerOwnersCode(ctx, primary, name); err != nil {
-			return nil, err
-		}
-	}
 	return done.Msg.GetObjects(), nil
 }

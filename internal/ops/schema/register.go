@@ -1,18 +1,24 @@
 package schema
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
+	"unicode"
 
 	"connectrpc.com/connect"
 
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
@@ -26,12 +32,25 @@ import (
 
 // This file keeps the records of package coderegistry for the code that control nodes handle.
 
-// register records the procedure or event that the running statement defines.
+// register records the view or stored code that the running statement defines.
 func (s *script) register(ctx context.Context) error {
 	// An earlier attempt may have made the statement inert.
 	original, _ := ddl.WithOriginalEvent([]byte(s.batch.statements[s.next]), s.mode)
 	sql, tree := s.parse(string(original))
 	x := ddl.Of(tree)
+	databaseOf := func(qualifier string) string {
+		if qualifier == "" || qualifier == s.db.DBName {
+			return s.db.Name
+		}
+		return qualifier
+	}
+	if renames := coderegistry.RenamesOf(x, databaseOf); len(renames) > 0 {
+		records, err := coderegistry.Read(ctx, s.c.Topo, s.db.Name)
+		if err != nil {
+			return err
+		}
+		return records.RegisterRenames(ctx, s.c.Topo, renames)
+	}
 	if !coderegistry.Concerns(x) {
 		return nil
 	}
@@ -39,20 +58,46 @@ func (s *script) register(ctx context.Context) error {
 	if author == nil || err != nil {
 		return err
 	}
-	definer := privilege.AccountName(grant.Name{User: author.GetName(), Host: author.GetHost()}, s.db.Keyspace)
-	databaseOf := func(qualifier string) string {
-		if qualifier == "" || qualifier == s.db.DBName {
-			return s.db.Name
-		}
-		return qualifier
+	// The record must have the body that the servers get.
+	if substitution, _ := ddl.WithInnoDB(sql, x, s.mode); substitution != nil && s.usesJournal {
+		sql, tree = s.parse(string(substitution.SQL))
+		x = ddl.Of(tree)
 	}
 	st := coderegistry.Statement{
-		Database: databaseOf(x.Name.Schema.Name), SQL: sql, Tree: x, Mode: s.mode, Charset: "utf8mb4", Definer: definer,
+		Database: databaseOf(x.Name.Schema.Name), DBName: s.db.DBName, DefaultDBName: s.db.DBName,
+		SQL: sql, Tree: x, Mode: s.mode,
+		Definer: privilege.AccountName(grant.Name{User: author.GetName(), Host: author.GetHost()}, s.db.Keyspace),
 	}
 	if to := x.Stored.RenameTo; to.Name.Name != "" {
 		st.RenameTo = databaseOf(to.Schema.Name)
 	}
+	if st.Settings, err = s.defaultSettings(ctx); err != nil {
+		return err
+	}
 	return coderegistry.Register(ctx, s.c.Topo, st)
+}
+
+// defaultSettings returns the settings of the sessions that run the script. The home is asked last,
+// so that it cannot choose what its own record says.
+func (s *script) defaultSettings(ctx context.Context) (coderegistry.Settings, error) {
+	if s.settings != nil {
+		return *s.settings, nil
+	}
+	// The first database is on all shards. If one has no primary, those of the script remain.
+	witnesses, _ := shards.Primaries(ctx, s.c.Topo, s.db.Keyspace, nil)
+	witnesses = slices.DeleteFunc(witnesses, func(p shards.Primary) bool { return s.db.IsHome(p.Shard) })
+	var err error
+	for _, p := range slices.Concat(witnesses[:min(len(witnesses), 1)], s.batch.primaries) {
+		var settings coderegistry.Settings
+		err = s.c.QueryPages(ctx, p, coderegistry.SettingsSQL, func(row []string) {
+			settings = coderegistry.SettingsOf(row)
+		})
+		if err == nil {
+			s.settings = &settings
+			return settings, nil
+		}
+	}
+	return coderegistry.Settings{}, fmt.Errorf("read the default sql_mode of keyspace %s: %w", s.db.Keyspace, err)
 }
 
 func (c Client) readObjects(
@@ -66,29 +111,62 @@ func (c Client) readObjects(
 	return resp.Msg.GetObjects(), nil
 }
 
-// registerOwnersCode records the code that an operator has just given to the owner of a database.
-func (c Client) registerOwnersCode(ctx context.Context, primary *topov1.Tablet, database string) error {
+// registerReassigned lets the records of dropped users pass to the owner of a database, as their
+// objects have. It returns a warning for the code that is still without a record.
+func (c Client) registerReassigned(ctx context.Context, database string) (warnings []string, _ error) {
 	d, err := c.Topo.Database(ctx, database)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	objects, err := c.readObjects(ctx, primary, d)
+	accounts, usersErr := users.All(ctx, c.Topo)
+	records, recordsErr := coderegistry.Read(ctx, c.Topo, d.Name)
+	if err := cmp.Or(usersErr, recordsErr); err != nil {
+		return nil, err
+	}
+	exists := map[string]bool{}
+	for _, user := range accounts {
+		exists[privilege.AccountName(user.Name, d.Keyspace)] = true
+	}
+	if err := records.Carry(ctx, c.Topo, d.Name, d.Name, func(account string) string {
+		if exists[account] {
+			return ""
+		}
+		return users.OwnerDefiner(d.Keyspace, d.Name)
+	}); err != nil {
+		return nil, err
+	}
+	objects, err := c.objectsAtHome(ctx, d.Name)
+	if err == nil {
+		err = coderegistry.Vouch(ctx, c.Topo, coderegistry.DatabaseOf(d), objects, coderegistry.Evidence{})
+	}
 	if err != nil {
-		return err
+		warnings = append(warnings, err.Error())
 	}
-	owner := users.OwnerDefiner(d.Keyspace, d.Name)
-	owned := slices.DeleteFunc(objects, func(o *tabletv1.StoredObject) bool { return o.GetDefiner() != owner })
-	return coderegistry.RegisterObjects(ctx, c.Topo, d.Name, owned)
+	return warnings, nil
 }
 
-// RegisterRestoredCode records the code of a database that an operator has restored. The records of
-// a dropped database can expire before the trash, and a new name changes the bodies.
-func (c Client) RegisterRestoredCode(ctx context.Context, database string) error {
-	objects, err := c.objectsAtHome(ctx, database)
+// AcceptCode registers the code that an operation has refused. The response has its definitions.
+func (c Client) AcceptCode(
+	ctx context.Context, m *controlv1.ApplySchemaRequest,
+) (*controlv1.ApplySchemaResponse, error) {
+	objects, err := coderegistry.Accept(ctx, c.Topo, m.GetDatabase(), m.GetAcceptCode(), m.GetDryRun())
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return coderegistry.RegisterObjects(ctx, c.Topo, database, objects)
+	// An escape sequence could hide a part of the code on the operator's terminal.
+	visible := func(r rune) rune {
+		if unicode.IsGraphic(r) || r == '\n' || r == '\t' {
+			return r
+		}
+		return unicode.ReplacementChar
+	}
+	resp := &controlv1.ApplySchemaResponse{Complete: new(!m.GetDryRun())}
+	for _, o := range objects {
+		text := fmt.Sprintf("-- %q, with sql_mode %q, in character set %q\n%s", stored.Describe(o), o.GetSqlMode(),
+			o.GetCharacterSetClient(), bytes.ReplaceAll(o.GetSql(), []byte("\r\n"), []byte("\n")))
+		resp.Statements = append(resp.Statements, strings.Map(visible, text))
+	}
+	return resp, nil
 }
 
 // checkEventsRegistered refuses to hand over an event that gateways would then not run.
@@ -99,21 +177,16 @@ func (c Client) checkEventsRegistered(
 	if err != nil {
 		return err
 	}
-	for _, o := range objects {
+	events := slices.DeleteFunc(objects, func(o *tabletv1.StoredObject) bool {
 		isNamed := slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, o.GetName()) })
 		// The agent refuses any other definer, and names the command that replaces it.
 		isUsers := strings.HasPrefix(o.GetDefiner(), flavor.UserAccountPrefix)
-		if o.GetKind() != catalog.Event || !isNamed || !isUsers {
-			continue
-		}
-		if err := coderegistry.New(c.Topo).CheckObject(ctx, d.Name, o); err != nil {
-			return err
-		}
-	}
-	return nil
+		return o.GetKind() != catalog.Event || !isNamed || !isUsers
+	})
+	return coderegistry.Vouch(ctx, c.Topo, coderegistry.DatabaseOf(d), events, coderegistry.Evidence{})
 }
 
-// PruneCode deletes the records of dropped procedures and events until ctx is done. It works only
+// PruneCode deletes the records of dropped views and stored code until ctx is done. It works only
 // while isResponsible returns true.
 func (c Client) PruneCode(ctx context.Context, isResponsible func() bool) {
 	const interval = 3 * time.Hour
@@ -123,12 +196,27 @@ func (c Client) PruneCode(ctx context.Context, isResponsible func() bool) {
 			continue
 		}
 		passCtx, cancel := context.WithTimeout(ctx, interval)
-		err := pruner.Prune(passCtx, time.Now())
+		var err error
+		if pruner.Trash, err = c.longestTrashPeriod(passCtx); err == nil {
+			err = pruner.Prune(passCtx, time.Now())
+		}
 		cancel()
 		if err != nil && ctx.Err() == nil {
 			c.Log.Info("cannot prune the records of stored code; trying again later", "error", err)
 		}
 	}
+}
+
+func (c Client) longestTrashPeriod(ctx context.Context) (longest time.Duration, _ error) {
+	names, err := c.Topo.Keyspaces(ctx)
+	for _, name := range names {
+		keyspace, _, err := c.Topo.Keyspace(ctx, name)
+		if err != nil {
+			return 0, err
+		}
+		longest = max(longest, trash.Period(keyspace))
+	}
+	return longest, err
 }
 
 // objectsAtHome implements coderegistry.Pruner.Objects.

@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
@@ -77,6 +78,8 @@ type script struct {
 	// mayHideDDL is true after a statement that is no DDL but may run some, as CALL does.
 	mayHideDDL bool
 	warnings   []string
+	// settings is the result of defaultSettings, or nil.
+	settings *coderegistry.Settings
 }
 
 // prepare finds the first statement to run, and checks what it can. It changes nothing.

@@ -171,6 +171,9 @@ func (s Service) withCopying(ctx context.Context, r relocation, f func(*copying)
 	}
 	// A lost control node may still be writing an earlier copy, and cannot reach one of a new name.
 	c.result.records = r.planRecords(trash.CopyID(r.id(), rand.Text()[:8]), c.sources)
+	if err := c.vouchForCode(ctx); err != nil {
+		return err
+	}
 	return f(c)
 }
 

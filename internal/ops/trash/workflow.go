@@ -161,11 +161,6 @@ func (s Service) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (r
 	}, {
 		Step: workflow.Step{Name: "finish", Changes: "waits for the global indexes, and removes the entry"},
 		Do: inOrder(s.dropGuards, s.eachPart(func(ctx context.Context, w *run.Work, r restore) error {
-			if r.isWholeDatabase() {
-				if err := s.RegisterRestoredCode(ctx, r.into); err != nil {
-					return err
-				}
-			}
 			for _, warning := range s.AwaitReplacedIndexes(ctx, r.into, r.destinations()) {
 				w.Warn(warning)
 			}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -119,6 +120,7 @@ func (s Service) expectCode(ctx context.Context, _ *run.Work, r restore) error {
 		return nil
 	}
 	objects := make([][]*stored.Object, len(r.shards))
+	records := make([]*tabletv1.TrashRecord, len(r.shards))
 	if err := fanout.All(fanout.Shards, r.shards, func(i int, sh *shard) error {
 		conn, err := shards.Dial(ctx, sh.primary, s.DBA)
 		if err != nil {
@@ -130,8 +132,12 @@ func (s Service) expectCode(ctx context.Context, _ *run.Work, r restore) error {
 			return nil
 		}
 		objects[i] = record.GetObjects()
+		records[i] = record
 		return err
 	}); err != nil {
+		return err
+	}
+	if err := s.registerCode(ctx, r, records); err != nil {
 		return err
 	}
 	return s.Fence().ExpectCode(ctx, r.into, slices.Concat(objects...))

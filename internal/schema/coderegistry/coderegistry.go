@@ -1,9 +1,10 @@
-// Package coderegistry records in etcd which procedures and events users have defined.
+// Package coderegistry records in etcd which views and stored code users have defined.
 //
 // Gateways read stored code from the servers, and run some of it with its definer's privileges.
-// An attacker can make a server report any code with any definer. A gateway therefore lets code
-// use other shards than those that define it only if this registry has its digest. Gateways
-// and control nodes write the registry, and agents cannot. See docs/design/tablet-hosts.md.
+// Workflows copy it to other shards. An attacker can make a server report any code with any
+// definer, so code reaches other shards than those that define it only if this registry has its
+// digest. Gateways and control nodes write the registry, and agents cannot. See
+// docs/design/tablet-hosts.md.
 package coderegistry
 
 import (
@@ -11,6 +12,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
+	"maps"
 	"net/url"
 	"path"
 	"slices"
@@ -27,16 +30,9 @@ const (
 	maxVersions = 32
 	// maxSharedVersions applies to a name beyond ASCII. Many of those have the same key.
 	maxSharedVersions = 2000
+	// maxRecordBytes limits a record, because the version of a view can be large.
+	maxRecordBytes = 512 << 10
 )
-
-// version is one definition of a procedure or an event.
-type version struct {
-	// Code is a digest of the parameters' names and the body.
-	Code string `json:"code"`
-	// Account is the server account of the definer, without its host.
-	Account string `json:"account"`
-	Invoker bool   `json:"invoker,omitempty"`
-}
 
 // A record has the recent versions of one name as JSON, oldest first. It cannot have only the
 // latest, because it is written before a statement that may fail.
@@ -46,16 +42,21 @@ func decode(value []byte) (versions []version) {
 }
 
 // withVersions returns a record with further versions at its end.
-func withVersions(key string, versions, added []version) []version {
+func withVersions(key string, record []byte, added []version) []byte {
 	limit := maxVersions
 	if strings.Contains(path.Base(key), url.PathEscape("?")) {
 		limit = maxSharedVersions
 	}
-	out := slices.Clone(versions)
+	out := decode(record)
 	for _, v := range added {
 		out = append(slices.DeleteFunc(out, func(old version) bool { return old == v }), v)
 	}
-	return out[max(len(out)-limit, 0):]
+	for out = out[max(len(out)-limit, 0):]; ; out = out[len(out)/8+1:] {
+		value, _ := json.Marshal(out) // these types always encode
+		if len(value) <= maxRecordBytes {
+			return value
+		}
+	}
 }
 
 func databaseRange(database string) string { return topo.CodeRange + url.PathEscape(database) + "/" }
@@ -76,26 +77,87 @@ func read(ctx context.Context, t *topo.Topo, key string) (topo.KV, error) {
 	return kv, nil
 }
 
-// add appends versions to the record at key. It also writes a record that has them already, because
-// the new revision keeps a Pruner from deleting it.
-func add(ctx context.Context, t *topo.Topo, key string, added []version) error {
-	if len(added) == 0 {
-		return nil
+// Records has records by their keys in the topology. It may have other keys too.
+type Records map[string][]byte
+
+// Read returns the present records of a database.
+func Read(ctx context.Context, t *topo.Topo, database string) (Records, error) {
+	kvs, _, err := t.List(ctx, databaseRange(database))
+	if err != nil {
+		return nil, fmt.Errorf("read the records of the stored code of database %s: %w", database, err)
 	}
-	for {
-		kv, err := read(ctx, t, key)
+	records := make(Records, len(kvs))
+	for _, kv := range kvs {
+		records[kv.Key] = kv.Value
+	}
+	return records, nil
+}
+
+// of yields the versions of a database's objects by their keys.
+func (r Records) of(database string) iter.Seq2[string, []version] {
+	return func(yield func(string, []version) bool) {
+		prefix := databaseRange(database)
+		for key, value := range r {
+			if strings.HasPrefix(key, prefix) && key != refusalKey(database) && !yield(key, decode(value)) {
+				return
+			}
+		}
+	}
+}
+
+// additions has further versions by the keys of their records.
+type additions map[string][]version
+
+// store appends the versions to the records of a database. It also writes a record that has them
+// already, because the new revision keeps a Pruner from deleting it.
+func (a additions) store(ctx context.Context, t *topo.Topo, database string) error {
+	maps.DeleteFunc(a, func(_ string, versions []version) bool { return len(versions) == 0 })
+	for len(a) > 0 {
+		current, err := a.read(ctx, t, database)
 		if err != nil {
 			return err
 		}
-		value, _ := json.Marshal(withVersions(key, decode(kv.Value), added)) // these types always encode
-		_, err = t.Txn(ctx, []topo.Cmp{{Key: key, Revision: kv.ModRevision}}, []topo.Op{{Key: key, Value: value}})
-		if err == nil {
-			return nil
+		var conditions []topo.Cmp
+		var writes []topo.Op
+		size := 0
+		for key, added := range a {
+			value := withVersions(key, current[key].Value, added)
+			conditions = append(conditions, topo.Cmp{Key: key, Revision: current[key].ModRevision})
+			writes = append(writes, topo.Op{Key: key, Value: value})
+			size += 2*len(key) + len(value)
+			if size > maxRecordBytes || len(writes) == topo.MaxTxnOps {
+				break
+			}
 		}
-		if !errors.Is(err, topo.ErrConflict) {
-			return fmt.Errorf("write %s to the topology: %w", key, err)
+		_, err = t.Txn(ctx, conditions, writes)
+		if errors.Is(err, topo.ErrConflict) {
+			continue
+		}
+		if err != nil {
+			return fmt.Errorf("write the records of the stored code of database %s: %w", database, err)
+		}
+		for _, write := range writes {
+			delete(a, write.Key)
 		}
 	}
+	return nil
+}
+
+// read returns at least the existing records that a changes, with one request.
+func (a additions) read(ctx context.Context, t *topo.Topo, database string) (map[string]topo.KV, error) {
+	if keys := slices.Collect(maps.Keys(a)); len(keys) == 1 {
+		kv, err := read(ctx, t, keys[0])
+		return map[string]topo.KV{keys[0]: kv}, err
+	}
+	kvs, _, err := t.List(ctx, databaseRange(database))
+	if err != nil {
+		return nil, fmt.Errorf("read the records of the stored code of database %s: %w", database, err)
+	}
+	current := map[string]topo.KV{}
+	for _, kv := range kvs {
+		current[kv.Key] = kv
+	}
+	return current, nil
 }
 
 // Registry answers from a copy of the records, so that stored code runs while etcd is down.
@@ -122,30 +184,30 @@ func (r *Registry) Watch(ctx context.Context) {
 func (r *Registry) Bytes(database string) (n int) {
 	prefix := databaseRange(database)
 	for key, value := range *r.records.Load() {
-		if strings.HasPrefix(key, prefix) {
+		if strings.HasPrefix(key, prefix) && key != refusalKey(database) {
 			n += len(key) + len(value)
 		}
 	}
 	return n
 }
 
-// Check returns errcode.UnregisteredCode unless a user has defined the code that a server reports.
-// The body must be in UTF-8, as in a catalog. Any other error is from etcd.
-func (r *Registry) Check(ctx context.Context, database string, code *catalog.Routine, isMariaDB bool) error {
-	return r.check(ctx, database, code.Kind, code.Name, versionsOfReported(code, isMariaDB))
-}
+// Copy returns the copy of the records, which the caller must not change.
+func (r *Registry) Copy() Records { return *r.records.Load() }
 
-// check succeeds if the record of a name has one of the versions.
-func (r *Registry) check(ctx context.Context, database, kind, name string, versions []version) error {
-	key := keyOf(database, kind, name)
-	isWanted := func(v version) bool { return slices.Contains(versions, v) }
-	if slices.ContainsFunc(decode((*r.records.Load())[key]), isWanted) {
+// Check returns errcode.UnregisteredCode unless a user has defined the procedure or event that a
+// server reports. The body must be in UTF-8, as in a catalog. timeZone is that of an event. Any
+// other error is from etcd.
+func (r *Registry) Check(
+	ctx context.Context, database string, code *catalog.Routine, timeZone string, isMariaDB bool,
+) error {
+	key, reported := keyOf(database, code.Kind, code.Name), reportOfRoutine(code, timeZone, isMariaDB)
+	if reported.isIn(r.Copy()[key]) {
 		return nil
 	}
 	// The copy may lack a record that another process has just written.
 	kv, err := read(ctx, r.topo, key)
-	if err != nil || slices.ContainsFunc(decode(kv.Value), isWanted) {
+	if err != nil || reported.isIn(kv.Value) {
 		return err
 	}
-	return errcode.New(errcode.UnregisteredCode, strings.ToLower(kind)+" "+database+"."+name)
+	return errcode.New(errcode.UnregisteredCode, strings.ToLower(code.Kind)+" "+database+"."+code.Name)
 }

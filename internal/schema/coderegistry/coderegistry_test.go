@@ -1,6 +1,7 @@
 package coderegistry_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,7 +40,8 @@ func (r registry) define(definer, charset, sql string) {
 		r.t.Fatalf("%s: no definition: %v", sql, err)
 	}
 	err = coderegistry.Register(r.t.Context(), r.topo, coderegistry.Statement{
-		Database: "shop", SQL: []byte(sql), Tree: ddl.Of(tree), Mode: mode, Charset: charset, Definer: definer,
+		Database: "shop", DBName: "shop", DefaultDBName: "shop", SQL: []byte(sql), Tree: ddl.Of(tree), Mode: mode,
+		Settings: coderegistry.Settings{Charset: charset, Collation: "c"}, Definer: definer,
 	})
 	if err != nil {
 		r.t.Fatal(err)
@@ -48,7 +50,9 @@ func (r registry) define(definer, charset, sql string) {
 
 func (r registry) expect(want bool, database string, code catalog.Routine) {
 	r.t.Helper()
-	err := r.asked.Check(r.t.Context(), database, &code, false)
+	code.Charsets.Client = cmp.Or(code.Charsets.Client, "utf8mb4")
+	code.Charsets.Connection = cmp.Or(code.Charsets.Connection, "c")
+	err := r.asked.Check(r.t.Context(), database, &code, "", false)
 	if err != nil && !errcode.Has(err, errcode.UnregisteredCode) {
 		r.t.Fatal(err)
 	}
@@ -70,6 +74,11 @@ func TestOnlyTheDefinedCodeIsRegistered(t *testing.T) {
 		func(c *catalog.Routine) { c.Definer = "root@%" },
 		func(c *catalog.Routine) { c.Invoker = true },
 		func(c *catalog.Routine) { c.Name = "q" },
+		func(c *catalog.Routine) { c.SQLMode = "PIPES_AS_CONCAT" },
+		func(c *catalog.Routine) { c.Charsets.Client = "gbk" },
+		func(c *catalog.Routine) { c.Charsets.Connection = "other" },
+		func(c *catalog.Routine) { c.Body = "DELETE /*+ SET_VAR(sql_mode = '') */ FROM t WHERE é = n" },
+		func(c *catalog.Routine) { c.Body = "DELETE /*vt+ PRIORITY=0 */ FROM t WHERE é = n" },
 		func(c *catalog.Routine) { c.Kind = catalog.Event },
 		func(c *catalog.Routine) { c.Params = []catalog.Param{{Name: "é"}} },
 		func(c *catalog.Routine) { c.Body = "DELETE FROM t WHERE ü = n" },
@@ -95,6 +104,7 @@ func TestConvertedCodeIsRegistered(t *testing.T) {
 		r := newRegistry(t)
 		r.define("ann", c.charset, "CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO "+c.sent)
 		event := catalog.Routine{Kind: catalog.Event, Name: "e", Definer: "ann@%", Body: c.reported}
+		event.Charsets.Client = c.charset
 		r.expect(true, "shop", event)
 		event.Body += ", 1"
 		r.expect(false, "shop", event)
@@ -124,25 +134,6 @@ func TestAlterKeepsTheBody(t *testing.T) {
 	r.expect(false, "shop", procedure)
 	r.define("bob", "utf8mb4", "ALTER PROCEDURE p SQL SECURITY DEFINER")
 	r.expect(true, "shop", procedure)
-}
-
-func TestObjectsOfAgents(t *testing.T) {
-	r := newRegistry(t)
-	procedure := &tabletv1.StoredObject{
-		Kind: new(catalog.Procedure), Name: new("p"), Definer: new("ann@%"), CharacterSetClient: new("utf8mb4"),
-		Sql: []byte("CREATE DEFINER=`ann`@`%` PROCEDURE `p`(IN n int)\n    SQL SECURITY INVOKER\nBEGIN DO n; END"),
-	}
-	if err := r.asked.CheckObject(t.Context(), "shop", procedure); !errcode.Has(err, errcode.UnregisteredCode) {
-		t.Errorf("before its registration: %v", err)
-	}
-	err := coderegistry.RegisterObjects(t.Context(), r.topo, "shop", []*tabletv1.StoredObject{procedure})
-	if err := errors.Join(err, r.asked.CheckObject(t.Context(), "shop", procedure)); err != nil {
-		t.Fatal(err)
-	}
-	r.expect(true, "shop", catalog.Routine{
-		Kind: catalog.Procedure, Name: "p", Definer: "ann@%", Invoker: true, Body: "BEGIN DO n; END",
-		Params: []catalog.Param{{Name: "n"}},
-	})
 }
 
 func TestPrune(t *testing.T) {

@@ -4,18 +4,18 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
 
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // A server does not return the text of a statement. It removes the markers of executable comments,
 // and converts the character set. A digest therefore covers the tokens of a body, and not its text.
 
-// source is the code of a procedure or an event.
+// source is the code of a routine, a trigger or an event.
 type source struct {
 	params []string
 	// body is a part of text.
@@ -24,16 +24,46 @@ type source struct {
 	mode parse.Mode
 }
 
-// tokens returns the parameters' names and the texts of the body's tokens.
+// hints matches the comments that a server or a gateway interprets. hintsOnMySQL adds those that
+// only MariaDB would execute, because the reader of a definition may not know the flavor.
+var (
+	hints        = regexp.MustCompile(`(?s)/\*(vt)?\+.*?\*/`)
+	hintsOnMySQL = regexp.MustCompile(`(?s)/\*((vt)?\+|M!).*?\*/`)
+)
+
+// tokens returns the parameters' names, and the texts of the body's tokens and hints.
 func (s source) tokens() []string {
 	// Lexemes stops at an invalid token, which must not hide the rest.
 	out := []string{fmt.Sprint(parse.Tokenizes(s.text, s.mode), len(s.params))}
 	out = append(out, s.params...)
-	for _, token := range parse.Lexemes(s.text, s.mode).Within(s.body) {
+	pattern := hintsOnMySQL
+	if s.mode.MariaDB {
+		pattern = hints
+	}
+	tokens := parse.Lexemes(s.text, s.mode).Within(s.body)
+	for i, token := range tokens {
+		if i > 0 {
+			out = append(out, pattern.FindAllString(string(s.text[tokens[i-1].End:token.Start]), -1)...)
+		}
 		out = append(out, string(token.Text(s.text)))
 	}
 	return out
 }
+
+// hasVersionedCode reports whether the tokens of the whole text depend on the server's version. A
+// genuine definition has no such comment left. With one, a forged definition could add tokens that
+// the digest lacks, or hide some that it has, such as a WHERE clause.
+func (s source) hasVersionedCode() bool {
+	const highestVersion = 999999
+	s.body = parse.Span{End: len(s.text)}
+	oldest, newest := s, s
+	oldest.mode.Version = 1
+	newest.mode.Version = highestVersion
+	return !slices.Equal(oldest.tokens(), newest.tokens())
+}
+
+// digests returns those under which the code may have been registered.
+func (s source) digests() []string { return []string{s.exactDigest(), s.asciiDigest()} }
 
 // exactDigest covers all characters.
 func (s source) exactDigest() string { return digestOf("exact", s.tokens()) }
@@ -86,29 +116,6 @@ func digestOf(form string, tokens []string) string {
 	h := sha256.New()
 	_, _ = fmt.Fprintf(h, "%s%q", form, tokens) // a hash accepts every write
 	return base64.RawStdEncoding.EncodeToString(h.Sum(nil))
-}
-
-// versionsOf returns the versions under which some code may have been registered.
-func versionsOf(s source, definer string, isInvoker bool) []version {
-	account := accountOf(definer)
-	return []version{{s.exactDigest(), account, isInvoker}, {s.asciiDigest(), account, isInvoker}}
-}
-
-func versionsOfReported(code *catalog.Routine, isMariaDB bool) []version {
-	const highestVersion = 999999
-	mode := parse.Mode{MariaDB: isMariaDB, Version: highestVersion}.WithSQLMode(code.SQLMode)
-	s := source{text: []byte(code.Body), body: parse.Span{End: len(code.Body)}, mode: mode}
-	for _, p := range code.Params {
-		s.params = append(s.params, p.Name)
-	}
-	// A genuine body has no versioned comments left. With one, a forged body could add tokens that
-	// the digest lacks, or hide some that it has, such as a WHERE clause.
-	oldest := s
-	oldest.mode.Version = 1
-	if !slices.Equal(s.tokens(), oldest.tokens()) {
-		return nil
-	}
-	return versionsOf(s, code.Definer, code.Invoker)
 }
 
 // accountOf returns the user of a definer of the form USER@HOST, or of one without a host.

@@ -20,6 +20,8 @@ type Pruner struct {
 	Topo *topo.Topo
 	// Objects returns the stored objects of a database, and none if that does not exist.
 	Objects func(ctx context.Context, database string) ([]*tabletv1.StoredObject, error)
+	// Trash is how long the trash keeps a dropped object, which still needs its record.
+	Trash time.Duration
 
 	absences map[string]absence
 }
@@ -65,7 +67,7 @@ func (p *Pruner) Prune(ctx context.Context, now time.Time) error {
 				a = absence{kv.ModRevision, now}
 			}
 			p.absences[kv.Key] = a
-			if now.Sub(a.since) >= keepAbsent {
+			if now.Sub(a.since) >= keepAbsent+p.Trash {
 				errs = append(errs, p.delete(ctx, kv))
 			}
 		}

@@ -3,25 +3,38 @@ package coderegistry
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// Statement is a CREATE or ALTER of a procedure or an event, with its original body.
+// SettingsSQL selects the fields of Settings in their order. The casts defeat the session's
+// character_set_results. It needs a LIMIT, which defeats sql_select_limit.
+const SettingsSQL = "SELECT CAST(@@sql_mode AS BINARY), CAST(@@character_set_client AS BINARY), " +
+	"CAST(@@collation_connection AS BINARY), CAST(@@time_zone AS BINARY)"
+
+// SettingsOf returns the settings in a row of SettingsSQL.
+func SettingsOf(row []string) Settings {
+	row = append(row, "", "", "", "") // a server can send any number of columns
+	return Settings{SQLMode: row[0], Charset: row[1], Collation: row[2], TimeZone: row[3]}
+}
+
+// Statement is a CREATE or ALTER of a view or of stored code, with its original body.
 type Statement struct {
 	// Database is that of the object. RenameTo is its new one, and may be empty.
 	Database, RenameTo string
-	SQL                []byte
-	Tree               *parse.DDLStmt
-	Mode               parse.Mode
-	// Charset is the character_set_client of SQL.
-	Charset string
+	// DBName is the servers' name of Database, and DefaultDBName that of the session's database.
+	DBName, DefaultDBName string
+	// SQL has the servers' names of databases.
+	SQL  []byte
+	Tree *parse.DDLStmt
+	Mode parse.Mode
+	// Settings are those of the session that runs the statement.
+	Settings
 	// Definer is the server account that runs the statement, with or without its host.
 	Definer string
 }
@@ -31,8 +44,15 @@ func Concerns(x *parse.DDLStmt) bool {
 	if x == nil || x.Stored == nil {
 		return false
 	}
-	defines := x.Verb == "CREATE" || x.Verb == "ALTER"
-	return defines && (x.Object == catalog.Procedure || x.Object == catalog.Event)
+	kinds := []string{stored.View, stored.Function, stored.Procedure, stored.Trigger, stored.Event}
+	return (x.Verb == "CREATE" || x.Verb == "ALTER") && slices.Contains(kinds, x.Object)
+}
+
+func (st Statement) name() parse.TableName {
+	if st.Tree.Object == stored.View && len(st.Tree.Tables) > 0 {
+		return st.Tree.Tables[0]
+	}
+	return st.Tree.Name
 }
 
 func (st Statement) source() source {
@@ -48,67 +68,180 @@ func (st Statement) security() string {
 	return strings.ToUpper(st.Tree.Stored.Options.Value("SQL SECURITY"))
 }
 
+// header returns version.Header. Servers keep a parameter list as it was written.
+func (st Statement) header() string {
+	def := st.Tree.Stored
+	parts := slices.Clone(def.Events)
+	slices.Sort(parts)
+	if def.Timing != "" {
+		parts = append(parts, def.Timing)
+	}
+	if option := def.Options.Get("CHECK OPTION"); option != nil {
+		parts = append(parts, cmp.Or(option.Value, "CASCADED"))
+	}
+	for _, p := range def.Params {
+		parts = append(parts, p.Mode, source{text: st.SQL, body: p.Def.Span, mode: st.Mode}.asciiDigest())
+	}
+	if len(parts) == 0 {
+		return ""
+	}
+	return digestOf("header", parts)
+}
+
+// attributes returns the version that the statement defines, without Code and Uses.
+func (st Statement) attributes() version {
+	x := st.Tree
+	v := version{
+		Header: st.header(), Account: accountOf(st.Definer), Invoker: st.security() == "INVOKER",
+		Settings: st.savedWith(x.Object),
+	}
+	if x.Object == stored.Trigger && len(x.Tables) > 0 {
+		v.Table = asciiOf(x.Tables[0].Name.Name)
+	}
+	return v
+}
+
+// version returns the version that a statement with a body defines.
+func (st Statement) version() version {
+	v := st.attributes()
+	if st.Tree.Object != stored.View {
+		v.Code = st.source().digestToRegister(st.Charset)
+		return v
+	}
+	v.Uses = st.allowedUses()
+	v.SQLMode = "" // a server prints every view for the empty mode
+	return v
+}
+
 // Register must precede an authorized statement for which Concerns is true. It takes the code from
 // the statement, and never from a server.
 func Register(ctx context.Context, t *topo.Topo, st Statement) error {
 	x := st.Tree
-	kind, name := x.Object, x.Name.Name.Name
-	key := keyOf(cmp.Or(st.RenameTo, st.Database), kind, cmp.Or(x.Stored.RenameTo.Name.Name, name))
-	if x.Verb == "CREATE" || ddl.DefinesEventBody(x) {
-		code := st.source().digestToRegister(st.Charset)
-		return add(ctx, t, key, []version{{code, accountOf(st.Definer), st.security() == "INVOKER"}})
+	name, database := st.name().Name.Name, cmp.Or(st.RenameTo, st.Database)
+	key := keyOf(database, x.Object, cmp.Or(x.Stored.RenameTo.Name.Name, name))
+	if x.Verb == "CREATE" {
+		return additions{key: {st.version()}}.store(ctx, t, database)
 	}
-
-	// The statement keeps the body, which can be that of any known version.
-	kv, err := read(ctx, t, keyOf(st.Database, kind, name))
+	kv, err := read(ctx, t, keyOf(st.Database, x.Object, name))
 	if err != nil {
 		return err
 	}
-	versions := decode(kv.Value)
-	for i := range versions {
-		switch {
-		case kind == catalog.Event: // every ALTER EVENT makes its user the definer
-			versions[i].Account = accountOf(st.Definer)
-		case st.security() != "":
-			versions[i].Invoker = st.security() == "INVOKER"
+	// The statement keeps some parts of the object, which can be in any known version.
+	known := decode(kv.Value)
+	if len(known) == 0 && (x.Object == stored.View || ddl.DefinesEventBody(x)) {
+		known = []version{st.version()}
+	}
+	var altered []version
+	for _, old := range known {
+		altered = append(altered, st.alter(old)...)
+	}
+	return additions{key: altered}.store(ctx, t, database)
+}
+
+// alter returns what an ALTER statement can make of a version.
+func (st Statement) alter(old version) []version {
+	x, next := st.Tree, old
+	switch {
+	case x.Object == stored.View, ddl.DefinesEventBody(x):
+		next = st.version()
+	case x.Object == stored.Event: // every ALTER EVENT gives it these properties of the session
+		session := st.attributes()
+		next.Account = session.Account
+		next.Charset = session.Charset
+		next.Collation = session.Collation
+	}
+	next.Invoker = st.security() == "INVOKER" || st.security() == "" && old.Invoker
+	next.TimeZone = old.TimeZone
+	if x.Stored.Schedule == nil {
+		return []version{next}
+	}
+	// Only some forms of a schedule give an event the session's time zone.
+	rescheduled := next
+	rescheduled.TimeZone = st.attributes().TimeZone
+	return []version{next, rescheduled}
+}
+
+// Rename is the change of a table's or a view's name within its database.
+type Rename struct{ Database, From, To string }
+
+// RenamesOf returns those of a statement, which may be nil, in their order. databaseOf returns the
+// database for a qualifier, which may be empty.
+func RenamesOf(x *parse.DDLStmt, databaseOf func(qualifier string) string) (list []Rename) {
+	if x == nil || x.Object != "TABLE" || len(x.Tables) == 0 {
+		return nil
+	}
+	// Neither a view nor a table with triggers can get into another database.
+	add := func(from, to parse.TableName) {
+		list = append(list, Rename{databaseOf(from.Schema.Name), from.Name.Name, to.Name.Name})
+	}
+	for i := 1; x.Verb == "RENAME" && i < len(x.Tables); i += 2 {
+		add(x.Tables[i-1], x.Tables[i])
+	}
+	for _, clause := range x.Clauses {
+		if _, renames := clause.(*parse.RenameTableClause); renames {
+			add(x.Tables[0], x.Tables[len(x.Tables)-1])
 		}
 	}
-	return add(ctx, t, key, versions)
+	return list
 }
 
-// statementOf returns the statement that creates an object, and false if that is neither a
-// procedure nor an event, or cannot be parsed.
-func statementOf(database string, o *tabletv1.StoredObject) (Statement, bool) {
-	mode := parse.Mode{MariaDB: true, Version: parse.AnyVersion}.WithSQLMode(o.GetSqlMode())
-	tree := parse.ParseHeader(o.GetSql(), mode)
-	// MariaDB has removed its own executable comments, so any that remain are comments on MySQL.
-	mode.MariaDB = false
-	st := Statement{
-		Database: database, SQL: o.GetSql(), Tree: tree, Mode: mode,
-		Charset: o.GetCharacterSetClient(), Definer: o.GetDefiner(),
+// after returns the versions that the views and triggers of a database get through renames.
+func (r Records) after(database string, renames []Rename) additions {
+	known, added := additions{}, additions{}
+	for key, versions := range r.of(database) {
+		known[key] = versions
 	}
-	return st, Concerns(st.Tree)
+	for _, rename := range renames {
+		step := additions{keyOf(database, stored.View, rename.To): known[keyOf(database, stored.View, rename.From)]}
+		for key, versions := range known {
+			for _, v := range versions {
+				if v.Table == asciiOf(rename.From) {
+					v.Table = asciiOf(rename.To)
+					step[key] = append(step[key], v)
+				}
+			}
+		}
+		for key, versions := range step {
+			for _, v := range versions {
+				if !slices.Contains(known[key], v) {
+					known[key] = append(known[key], v)
+					added[key] = append(added[key], v)
+				}
+			}
+		}
+	}
+	return added
 }
 
-// RegisterObjects registers the procedures and events among objects that an agent has read. It
-// thereby trusts that agent, so only an operator's command to copy or adopt them may lead here.
-func RegisterObjects(ctx context.Context, t *topo.Topo, database string, objects []*tabletv1.StoredObject) error {
-	for _, o := range objects {
-		if st, ok := statementOf(database, o); ok {
-			if err := Register(ctx, t, st); err != nil {
-				return err
-			}
+// RegisterRenames must precede an authorized statement with renames. It lets the views and triggers
+// among r follow them, and does not use t if there are none.
+func (r Records) RegisterRenames(ctx context.Context, t *topo.Topo, renames []Rename) error {
+	byDatabase := map[string][]Rename{}
+	for _, rename := range renames {
+		byDatabase[rename.Database] = append(byDatabase[rename.Database], rename)
+	}
+	for database, renames := range byDatabase {
+		if err := r.after(database, renames).store(ctx, t, database); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-// CheckObject is Check for a procedure or an event that an agent has read.
-func (r *Registry) CheckObject(ctx context.Context, database string, o *tabletv1.StoredObject) error {
-	st, ok := statementOf(database, o)
-	if !ok {
-		return errcode.New(errcode.UnregisteredCode, strings.ToLower(o.GetKind())+" "+database+"."+o.GetName())
+// Carry registers the code that r has for one database in another, or the same, whose bodies have
+// the same text. account returns the definer's account there, or "" to leave a version out.
+func (r Records) Carry(ctx context.Context, t *topo.Topo, from, to string, account func(string) string) error {
+	carried := additions{}
+	for key, versions := range r.of(from) {
+		key = databaseRange(to) + strings.TrimPrefix(key, databaseRange(from))
+		for _, v := range versions {
+			// Nothing replaces the definer of such a view.
+			if v.Invoker && v.Code == "" {
+				carried[key] = append(carried[key], v)
+			} else if v.Account = accountOf(account(v.Account)); v.Account != "" {
+				carried[key] = append(carried[key], v)
+			}
+		}
 	}
-	versions := versionsOf(st.source(), st.Definer, st.security() == "INVOKER")
-	return r.check(ctx, database, o.GetKind(), o.GetName(), versions)
+	return carried.store(ctx, t, to)
 }

@@ -71,6 +71,7 @@ func TestStolenTabletHost(t *testing.T) {
 		th.tryAgents()
 		th.tryToRegister()
 		th.tryBackups()
+		th.tryForgedCode()
 	})
 }
 

@@ -217,6 +217,7 @@ func (fx *databasesFixture) keepsLinkedDatabasesTogether() {
 	// A gateway would refuse the view, but an adopted server can have it.
 	execOn(fx.t, fx.adminOf("shop/-"),
 		"CREATE VIEW `"+user+"`.theirs AS SELECT body FROM `"+used+"`.note WHERE id < 3")
+	fx.acceptCode(createSplit)
 	fix := "database move " + user + " --beside " + used
 	fx.expect(3, createSplit+" --dry-run", "theirs", fix)
 	fx.expect(0, fix+" --wait")

@@ -5,6 +5,8 @@ package reshard
 import (
 	"database/sql"
 	"errors"
+	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -183,4 +185,15 @@ func (fx *fixture) noOrphans() error {
 		return errors.Join(errors.New(out), err)
 	}
 	return nil
+}
+
+// acceptCode accepts the code without a record for which a command is refused.
+func (fx *fixture) acceptCode(command string) {
+	fx.t.Helper()
+	out, err := fx.Try(strings.Fields(command + " --dry-run")...)
+	accept := regexp.MustCompile(`schema apply \S+ --accept-code \w+`).FindString(fmt.Sprint(out, err))
+	if accept == "" {
+		fx.t.Fatalf("%s was not refused for its code: %s%v", command, out, err)
+	}
+	fx.expect(0, accept)
 }

@@ -39,6 +39,7 @@ func TestImportWholeSchema(t *testing.T) {
 			fx := newWholeFixture(t, flavor)
 			defer fx.start(fx.db)()
 			fx.checkPreflight()
+			fx.acceptCode(createImport)
 			fx.applySuggestedVSchema()
 			fx.checkCancel()
 			fx.checkImport()
@@ -154,6 +155,7 @@ func (fx *wholeFixture) checkImport() {
 	fx.alter(fx.source, "DROP VIEW best", "CREATE VIEW best AS SELECT customer_id, due FROM totals WHERE net > 30",
 		"DROP TRIGGER price_second", "CREATE PROCEDURE short_lived() DO 1",
 		"CREATE TRIGGER price_third BEFORE INSERT ON article FOR EACH ROW SET NEW.amount = NEW.amount + 2")
+	fx.acceptCode("workflow switch-traffic shop.import")
 	fx.expect(0, "workflow verify shop.import --wait", "no_difference")
 
 	// One target creates its triggers, and the other cannot.

@@ -1,0 +1,193 @@
+package coderegistry
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// This file compares the records with the objects that agents read, and that workflows copy.
+
+// Database names a database for clients and on the servers.
+type Database struct{ Name, DBName string }
+
+// DatabaseOf returns the names of d.
+func DatabaseOf(d *topo.Database) Database { return Database{d.Name, d.DBName} }
+
+func settingsOf(o *stored.Object) Settings {
+	return Settings{o.GetSqlMode(), o.GetCharacterSetClient(), o.GetCollationConnection(), o.GetTimeZone()}
+}
+
+// statementOf returns the statement that creates an object, and false if it cannot be parsed.
+func (d Database) statementOf(o *stored.Object) (Statement, bool) {
+	sql := stored.WithOriginalBody(o).GetSql()
+	mode := parse.Mode{MariaDB: true, Version: parse.AnyVersion}.WithSQLMode(o.GetSqlMode())
+	stmt, err := parse.Parse(sql, mode)
+	// MariaDB has removed its own executable comments, so any that remain are comments on MySQL.
+	mode.MariaDB = false
+	if err != nil {
+		stmt, err = parse.Parse(sql, mode)
+	}
+	tree, _ := stmt.(*parse.DDLStmt)
+	if err != nil || !Concerns(tree) {
+		return Statement{}, false
+	}
+	st := Statement{
+		Database: d.Name, DBName: d.DBName, SQL: sql, Tree: tree, Mode: mode, Settings: settingsOf(o),
+		Definer: o.GetDefiner(),
+	}
+	return st, tree.Verb == "CREATE" && tree.Object == o.GetKind()
+}
+
+// isPlain reports whether a version covers all that the statement of o does. Another server will
+// run that text with an administrator's privileges, whatever the other fields of o say.
+func (st Statement) isPlain(o *stored.Object) bool {
+	return st.creates(o) && st.hasOnlyVisibleCode() && st.hasOnlyKnownQueries()
+}
+
+// creates reports whether the statement has the name, the table and the definer of o.
+func (st Statement) creates(o *stored.Object) bool {
+	x := st.Tree
+	is := func(n parse.TableName, name string) bool {
+		isLocal := n.Schema.Name == "" || n.Schema.Name == st.DBName
+		return isLocal && strings.EqualFold(asciiOf(n.Name.Name), asciiOf(name))
+	}
+	hasTable := x.Object != stored.Trigger || len(x.Tables) == 1 && is(x.Tables[0], o.GetTable())
+	hasDefiner := x.Definer != nil && x.Definer.User == accountOf(o.GetDefiner())
+	return is(st.name(), o.GetName()) && hasTable && hasDefiner
+}
+
+// hasOnlyVisibleCode reports whether all servers find the tokens that the digests cover.
+func (st Statement) hasOnlyVisibleCode() bool {
+	body := parse.Lexemes(st.SQL, st.Mode).Within(st.Tree.Stored.Body)
+	undigested := [][]byte{st.SQL[:body.At(0).Start], st.SQL[body.At(len(body)-1).End:]}
+	if st.Tree.Object == stored.View {
+		undigested = [][]byte{st.SQL}
+	}
+	hasMariaDBCode := func(text []byte) bool { return bytes.Contains(text, []byte("/*M!")) }
+	hasHiddenCode := st.source().hasVersionedCode() || slices.ContainsFunc(undigested, hasMariaDBCode)
+	return parse.Tokenizes(st.SQL, st.Mode) && !hasHiddenCode
+}
+
+// hasOnlyKnownQueries reports whether the parts without a digest use nothing unnoticed. Those are
+// the query of a view and the schedule of an event.
+func (st Statement) hasOnlyKnownQueries() bool {
+	tokens := parse.Lexemes(st.SQL, st.Mode)
+	if schedule := st.Tree.Stored.Schedule; schedule != nil {
+		return !slices.ContainsFunc(tokens.Within(schedule.Span), func(t parse.Lexeme) bool { return t.Word == "(" })
+	}
+	if st.Tree.Object != stored.View {
+		return true
+	}
+	_, isComplete := st.uses()
+	end := st.Tree.Stored.Body.End
+	if option := st.Tree.Stored.Options.Get("CHECK OPTION"); option != nil {
+		end = option.End
+	}
+	return isComplete && tokens.At(len(tokens)-1).End == end
+}
+
+// literalVersion is the version of an object that is not plain. It covers each byte, except for the
+// status of an event.
+func literalVersion(o *stored.Object) version {
+	sql := stored.Destination{}.Translate(stored.WithOriginalBody(o), o.GetDefiner()).GetSql()
+	return version{
+		Code:    digestOf("literal", []string{o.GetTable(), string(sql)}),
+		Account: accountOf(o.GetDefiner()), Settings: settingsOf(o).savedWith(o.GetKind()),
+	}
+}
+
+// Has reports whether r has a record that confirms an object of a database.
+func (r Records) Has(d Database, o *stored.Object) bool {
+	record := r[keyOf(d.Name, o.GetKind(), o.GetName())]
+	st, isParsed := d.statementOf(o)
+	if !isParsed || !st.isPlain(o) {
+		literal := literalVersion(o)
+		return report{version: literal, codes: []string{literal.Code}}.isIn(record)
+	}
+	if o.GetKind() != stored.View {
+		return report{version: st.attributes(), codes: st.source().digests()}.isIn(record)
+	}
+	isFunction := func(name string) bool { return r[keyOf(d.Name, stored.Function, name)] != nil }
+	return report{version: st.attributes(), codes: []string{""}, uses: st.reportedUses(isFunction)}.isIn(record)
+}
+
+// isCode is false for a sequence, and for an object whose definition its server did not show.
+func isCode(o *stored.Object) bool { return !stored.IsSequence(o) && len(o.GetSql()) > 0 }
+
+// RegisterObjects registers objects that an agent has read, or copies of those. They must have
+// passed Vouch or Has, or come from the source of an import.
+func RegisterObjects(ctx context.Context, t *topo.Topo, d Database, objects []*stored.Object) error {
+	added := additions{}
+	for _, o := range objects {
+		if !isCode(o) {
+			continue
+		}
+		key := keyOf(d.Name, o.GetKind(), o.GetName())
+		st, isParsed := d.statementOf(o)
+		if isParsed {
+			added[key] = append(added[key], st.version())
+		}
+		if !isParsed || !st.isPlain(o) {
+			added[key] = append(added[key], literalVersion(o))
+		}
+	}
+	return added.store(ctx, t, d.Name)
+}
+
+// Evidence is what can vouch for objects, apart from the present records.
+type Evidence struct {
+	// Archived has the records of an earlier time.
+	Archived Records
+	// Shards has the objects of each shard that has them all. Two or more can confirm an object.
+	Shards [][]*stored.Object
+}
+
+// unanimous returns a function that reports whether several shards have exactly an object.
+func (e Evidence) unanimous() func(*stored.Object) bool {
+	var indexes []map[stored.ID]*stored.Object
+	for _, objects := range e.Shards {
+		indexes = append(indexes, stored.Index(objects))
+	}
+	return func(o *stored.Object) bool {
+		differs := func(index map[stored.ID]*stored.Object) bool { return !proto.Equal(index[stored.IDOf(o)], o) }
+		return len(indexes) > 1 && !slices.ContainsFunc(indexes, differs)
+	}
+}
+
+// Vouch must precede the copy of objects from a server of the cluster, or from its backup, to
+// another server. It returns a *Refusal if only that server's word speaks for some of them.
+func Vouch(ctx context.Context, t *topo.Topo, d Database, objects []*stored.Object, e Evidence) error {
+	for _, o := range objects {
+		if stored.IsSequence(o) && len(o.GetSql()) > 0 {
+			if err := ddl.CheckSequence(string(o.GetSql()), o.GetName()); err != nil {
+				return err
+			}
+		}
+	}
+	isUnanimous := e.unanimous()
+	doubtful := slices.DeleteFunc(slices.Clone(objects), func(o *stored.Object) bool {
+		wasRegistered := e.Archived != nil && e.Archived.Has(d, o)
+		return !isCode(o) || isUnanimous(o) || wasRegistered
+	})
+	if len(doubtful) == 0 {
+		return nil
+	}
+	records, err := Read(ctx, t, d.Name)
+	if err != nil {
+		return err
+	}
+	doubtful = slices.DeleteFunc(doubtful, func(o *stored.Object) bool { return records.Has(d, o) })
+	if len(doubtful) == 0 {
+		return nil
+	}
+	return refuse(ctx, t, d, doubtful, records[refusalKey(d.Name)])
+}

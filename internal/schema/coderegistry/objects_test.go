@@ -1,0 +1,159 @@
+package coderegistry_test
+
+import (
+	"errors"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+var shop = coderegistry.Database{Name: "shop", DBName: "shop"}
+
+// object returns what an agent reports about an object of ann. A trigger is on the table t.
+func object(kind, name, rest string) *stored.Object {
+	o := &stored.Object{
+		Kind: &kind, Name: &name, Definer: new("ann@%"), CharacterSetClient: new("utf8mb4"),
+		CollationConnection: new("c"), Sql: []byte("CREATE DEFINER=`ann`@`%` " + kind + " `" + name + "` " + rest),
+	}
+	if kind == stored.Trigger {
+		o.Table = new("t")
+	}
+	return o
+}
+
+func (r registry) vouch(e coderegistry.Evidence, objects ...*stored.Object) *coderegistry.Refusal {
+	r.t.Helper()
+	err := coderegistry.Vouch(r.t.Context(), r.topo, shop, objects, e)
+	refusal, isRefused := errors.AsType[*coderegistry.Refusal](err)
+	if err != nil && !isRefused {
+		r.t.Fatal(err)
+	}
+	return refusal
+}
+
+func (r registry) has(o *stored.Object) bool { return r.vouch(coderegistry.Evidence{}, o) == nil }
+
+func TestOnlyTheDefinedObjectIsCopied(t *testing.T) {
+	long := "BEGIN " + strings.Repeat("DO 1; ", 5000) + "DO 2; END"
+	for _, c := range []struct {
+		kind, defined, printed string
+		// forgeries has pairs of an old and a new text.
+		forgeries []string
+	}{
+		{stored.Procedure, "(n int) " + long, "(IN n int)\n" + long, []string{
+			"DO 2", "DO 3", "n int", "n text", "n int", "n int DEFAULT (f())", "DO 2", "DO 2 /*M! , f() */",
+			"2; END", "2; END /*M! ; DO f() */", "(IN", "/*!80400 (m int) DO f() # */\n(IN",
+		}},
+		{stored.Function, "() RETURNS integer RETURN 1", "() RETURNS int(11)\n RETURN 1", []string{
+			"RETURN 1", "RETURN 2", "\n", " SQL SECURITY INVOKER ",
+		}},
+		{stored.Trigger, "AFTER INSERT ON t FOR EACH ROW DO 1",
+			"AFTER INSERT ON `t` FOR EACH ROW " + catalog.InertPrefix + "DO 1" + catalog.InertSuffix,
+			[]string{"AFTER", "BEFORE", "INSERT", "DELETE", "`t`", "`u`", "`t`", "`other`.`t`", "DO 1", "DO 2"}},
+		{stored.Event, "ON SCHEDULE AT NOW() DO DO 1", "ON SCHEDULE AT '2030-01-01' ENABLE DO DO 1",
+			[]string{"'2030-01-01'", "f()"}},
+		{stored.View, "AS WITH c AS (SELECT * FROM t) SELECT g(a), NOW() FROM c JOIN other.u WITH CHECK OPTION",
+			"AS with c(a) as (select `t`.`a` from `shop`.`t`) select `g`(`a`), current_timestamp() " +
+				"from (`c` join `other`.`u`) WITH CASCADED CHECK OPTION",
+			[]string{
+				"`shop`.`t`", "`other`.`t`", "`other`.`u`", "`u`", "`g`(", "f(", "`g`(", "`other`.`g`(",
+				"current_timestamp()", "(select 1 from secret)", "current_timestamp()", "nextval(`s`)",
+				"`c` join", "`c` FOR SYSTEM_TIME AS OF (select 1 from secret) join",
+				"`c` join", "`c` /*M! , secret */ join",
+				"`c` join", "`c` /*!80400 , secret */ join",
+				" WITH CASCADED CHECK OPTION", "", "OPTION", "OPTION; DO 1",
+			}},
+	} {
+		r := newRegistry(t)
+		r.define("ann", "utf8mb4", "CREATE FUNCTION f() RETURNS int RETURN 1")
+		if r.has(object(c.kind, "x", c.printed)) {
+			t.Errorf("a %s is copied before its definition", c.kind)
+		}
+		r.define("ann", "utf8mb4", "CREATE "+c.kind+" x "+c.defined)
+		if !r.has(object(c.kind, "x", c.printed)) {
+			t.Errorf("the genuine %s is refused", c.kind)
+		}
+		forgeries := append(c.forgeries, "`ann`", "`root`", "`x`", "`y`", "`x`", "`other`.`x`", "CREATE", "GRANT")
+		for i := 0; i < len(forgeries); i += 2 {
+			o := object(c.kind, "x", c.printed)
+			o.Sql = []byte(strings.Replace(string(o.GetSql()), forgeries[i], forgeries[i+1], 1))
+			if r.has(o) {
+				t.Errorf("a %s with %q in place of %q is copied", c.kind, forgeries[i+1], forgeries[i])
+			}
+		}
+		o := object(c.kind, "x", c.printed)
+		o.CharacterSetClient = new("gbk")
+		if r.has(o) {
+			t.Errorf("a %s in another character set is copied", c.kind)
+		}
+	}
+}
+
+func TestSequenceMustBeOne(t *testing.T) {
+	forged := &stored.Object{Kind: new(stored.Sequence), Name: new("s"), Sql: []byte("DROP DATABASE shop")}
+	r := newRegistry(t)
+	if coderegistry.Vouch(t.Context(), r.topo, shop, []*stored.Object{forged}, coderegistry.Evidence{}) == nil {
+		t.Error("it is copied")
+	}
+}
+
+func TestRecordsFollowRenames(t *testing.T) {
+	r := newRegistry(t)
+	r.define("ann", "utf8mb4", "CREATE TRIGGER x AFTER INSERT ON a FOR EACH ROW DO 1")
+	r.define("ann", "utf8mb4", "CREATE VIEW old AS SELECT 1")
+	tree, err := parse.Parse([]byte("RENAME TABLE a TO b, b TO t, old TO v"), parse.Mode{})
+	records, readErr := coderegistry.Read(t.Context(), r.topo, "shop")
+	renames := coderegistry.RenamesOf(ddl.Of(tree), func(string) string { return "shop" })
+	if err := errors.Join(err, readErr, records.RegisterRenames(t.Context(), r.topo, renames)); err != nil {
+		t.Fatal(err)
+	}
+	trigger := object(stored.Trigger, "x", "AFTER INSERT ON t FOR EACH ROW DO 1")
+	view := object(stored.View, "v", "AS select 1")
+	if refusal := r.vouch(coderegistry.Evidence{}, trigger, view); refusal != nil {
+		t.Error(refusal)
+	}
+}
+
+func TestAgreementOfShards(t *testing.T) {
+	r := newRegistry(t)
+	one := []*stored.Object{object(stored.Procedure, "p", "() DO 1")}
+	other := []*stored.Object{object(stored.Procedure, "p", "() DO 2")}
+	for i, shards := range [][][]*stored.Object{{one, one}, {one}, {one, one, other}, {one, nil}} {
+		if refusal := r.vouch(coderegistry.Evidence{Shards: shards}, one...); (refusal == nil) != (i == 0) {
+			t.Errorf("case %d: %v", i, refusal)
+		}
+	}
+}
+
+func TestAccept(t *testing.T) {
+	r := newRegistry(t)
+	shown := []*stored.Object{object(stored.Procedure, "p", "() DO 1"), object(stored.View, "v", "AS unknown syntax")}
+	swapped := object(stored.Procedure, "p", "() DO 2")
+	digestOf := func(objects ...*stored.Object) string {
+		return regexp.MustCompile(`[0-9a-f]{24}`).FindString(r.vouch(coderegistry.Evidence{}, objects...).Remedy)
+	}
+	accept := func(digest string, dryRun bool) error {
+		_, err := coderegistry.Accept(t.Context(), r.topo, "shop", digest, dryRun)
+		return err
+	}
+	digest := digestOf(shown...)
+	if err := accept(digest, true); err != nil || r.has(swapped) || r.has(shown[0]) {
+		t.Errorf("the dry run has failed or has registered code: %v", err)
+	}
+	digestOf(swapped)
+	if accept(digest, false) == nil {
+		t.Error("the digest of one text accepts another")
+	}
+	if err := accept(digestOf(shown...), false); err != nil {
+		t.Fatal(err)
+	}
+	if !r.has(shown[0]) || !r.has(shown[1]) || r.has(swapped) {
+		t.Error("other code than the accepted one is registered")
+	}
+}

@@ -1,0 +1,107 @@
+package coderegistry
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// Settings has the variables that a server saves with a definition, as it prints them.
+type Settings struct {
+	SQLMode string `json:"sql_mode,omitempty"`
+	// Charset is character_set_client.
+	Charset string `json:"charset,omitempty"`
+	// Collation is collation_connection. In a record, "" admits any.
+	Collation string `json:"collation,omitempty"`
+	TimeZone  string `json:"time_zone,omitempty"`
+}
+
+// neutralModes lists the flags of sql_mode that change neither what a statement reads nor what it
+// writes. The flavors and versions differ in them.
+var neutralModes = []string{
+	"", "NO_AUTO_CREATE_USER", "NO_DIR_IN_CREATE", "NO_ENGINE_SUBSTITUTION", "NO_FIELD_OPTIONS", "NO_KEY_OPTIONS",
+	"NO_TABLE_OPTIONS", "ONLY_FULL_GROUP_BY",
+}
+
+// savedWith returns the settings that an object of a kind keeps, in one spelling for all servers.
+func (s Settings) savedWith(kind string) Settings {
+	flags := slices.DeleteFunc(strings.Split(s.SQLMode, ","), func(flag string) bool {
+		return slices.Contains(neutralModes, flag)
+	})
+	slices.Sort(flags)
+	s.SQLMode = strings.Join(flags, ",")
+	s.Charset = strings.Replace(s.Charset, "utf8mb3", "utf8", 1)
+	s.Collation = strings.Replace(s.Collation, "utf8mb3", "utf8", 1)
+	s.TimeZone = strings.ToUpper(s.TimeZone)
+	if kind != catalog.Event {
+		s.TimeZone = ""
+	}
+	return s
+}
+
+// version is one definition of an object.
+type version struct {
+	// Code is a digest of the parameters' names and the body. A view has Uses instead.
+	Code string `json:"code,omitempty"`
+	// Uses has the digests of the names that a view may use, separated by spaces.
+	Uses string `json:"uses,omitempty"`
+	// Header is a digest of the parameter list, a trigger's time and events, or a check option.
+	Header string `json:"header,omitempty"`
+	// Table is that of a trigger.
+	Table string `json:"table,omitempty"`
+	// Account is the server account of the definer, without its host.
+	Account string `json:"account"`
+	Invoker bool   `json:"invoker,omitempty"`
+	Settings
+}
+
+// report is an object as a server describes it. The zero value is in no record.
+type report struct {
+	// version has neither Code nor Uses.
+	version
+	// codes has the values that Code may have.
+	codes []string
+	// uses has, for each name in a view, the digests of which Uses must have one.
+	uses [][]string
+	// lacksHeader is true for a routine of a catalog, which has only normalized types.
+	lacksHeader bool
+}
+
+// isIn reports whether a record has a version that confirms r.
+func (r report) isIn(record []byte) bool {
+	return slices.ContainsFunc(decode(record), func(v version) bool {
+		wanted := r.version
+		wanted.Code = v.Code
+		wanted.Uses = v.Uses
+		if v.Collation == "" {
+			wanted.Collation = ""
+		}
+		if r.lacksHeader {
+			wanted.Header = v.Header
+		}
+		if wanted != v || !slices.Contains(r.codes, v.Code) {
+			return false
+		}
+		allowed := strings.Fields(v.Uses)
+		isAllowed := func(digest string) bool { return slices.Contains(allowed, digest) }
+		return !slices.ContainsFunc(r.uses, func(name []string) bool { return !slices.ContainsFunc(name, isAllowed) })
+	})
+}
+
+func reportOfRoutine(code *catalog.Routine, timeZone string, isMariaDB bool) report {
+	mode := parse.Mode{MariaDB: isMariaDB, Version: parse.AnyVersion}.WithSQLMode(code.SQLMode)
+	s := source{text: []byte(code.Body), body: parse.Span{End: len(code.Body)}, mode: mode}
+	for _, p := range code.Params {
+		s.params = append(s.params, p.Name)
+	}
+	if s.hasVersionedCode() {
+		return report{}
+	}
+	settings := Settings{code.SQLMode, code.Charsets.Client, code.Charsets.Connection, timeZone}.savedWith(code.Kind)
+	return report{
+		version: version{Account: accountOf(code.Definer), Invoker: code.Invoker, Settings: settings},
+		codes:   s.digests(), lacksHeader: true,
+	}
+}
