@@ -194,7 +194,7 @@ func accountErrors() []Info {
 			Hint: "Review the code, and define it again through a gateway or with `pelorus schema apply`."},
 		{Code: CodeLeavesShards, Errno: errno.PrivilegeNeeded, RPC: FailedPrecondition,
 			Text: "%s cannot use %s, which is not on the shards of its own database", Args: []string{"object", "what"},
-			Cause: "Only a database's own shards define its views, functions and triggers, so they cannot use others.",
+			Cause: "Only a database's own shards define its views and functions, so they cannot use others.",
 			Hint: "Give both databases the same home with `pelorus database move --beside`, spread the object's " +
 				"database, or use a procedure."},
 		{Code: UnvouchedCode, Errno: errno.PrivilegeNeeded, RPC: FailedPrecondition,

@@ -142,7 +142,7 @@ func (b *fixture) tenantCannotUseQueue(t *testing.T) {
 	admin := firstValue(t, home, "SELECT QUOTE(DEFINER) FROM information_schema.EVENTS WHERE EVENT_NAME = 'bait'")
 	call = strings.Replace(call, "CURRENT_USER()", admin, 1)
 	// On MariaDB, the gateway would run the dynamic SQL of a user with these privileges itself.
-	mustExec(t, b.dial(t, "tools"), "REVOKE EVENT, TRIGGER ON tools.* FROM lodger")
+	mustExec(t, b.dial(t, "tools"), "REVOKE ALTER, EVENT, TRIGGER ON tools.* FROM lodger")
 	expectAll(t, c, fmt.Sprintf("SET @s = CONVERT(x'%x' USING utf8mb4)", call), "BEGIN", "CALL runs()")
 	// A lock would stall the claims for all tenants of the server.
 	expectAll(t, home, "SELECT 1"+row+" FOR UPDATE NOWAIT")

@@ -32,7 +32,7 @@ func (r *Runner) DynamicSQLReason(p *plan.Plan) string {
 		return ""
 	case r.dynamicSQLMayLeaveShard(snap, own):
 		return "its dynamic SQL may use a sharded database"
-	case p.Effects.MayAddColumn:
+	case p.Effects.MayAddColumn && r.dynamicSQLMayAlter(snap, own):
 		// Only the finished text shows a default such as UUID(), which checkReplicable refuses.
 		return "its dynamic SQL may add a column"
 	}
@@ -66,6 +66,20 @@ func (r *Runner) dynamicSQLMayLeaveShard(snap *discovery.Snapshot, own *vschema.
 		return mayDefine || slices.ContainsFunc(targets, mayUse) || slices.ContainsFunc(others, mayCall)
 	}
 	return mayLeave(r.meta.Grants()) || slices.ContainsFunc(r.grantsOfDefiners(snap, own.Name), mayLeave)
+}
+
+// dynamicSQLMayAlter reports whether dynamic SQL in own can have the privilege to alter a table on
+// the cluster's servers. On the source of an import, the streams check such a statement.
+func (r *Runner) dynamicSQLMayAlter(snap *discovery.Snapshot, own *vschema.Database) bool {
+	if snap.SourceDatabase(own.Name) != nil {
+		return false
+	}
+	mayAlter := func(grants grant.Set) bool {
+		return slices.ContainsFunc(snap.VSchema.Databases(), func(db *vschema.Database) bool {
+			return db.Keyspace == own.Keyspace && grants.Anywhere(db.Name).Has(grant.Alter)
+		})
+	}
+	return mayAlter(r.meta.Grants()) || slices.ContainsFunc(r.grantsOfDefiners(snap, own.Name), mayAlter)
 }
 
 // grantsOfDefiners returns the grants with which the routines of a database can run. Dynamic SQL

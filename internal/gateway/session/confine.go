@@ -23,6 +23,13 @@ func (h codeHost) CheckRegistered(database string, procedure *catalog.Routine) e
 	})
 }
 
+// CheckTriggerRegistered implements stored.Session.
+func (h codeHost) CheckTriggerRegistered(database, table string, trigger *catalog.Trigger) error {
+	return h.s.meta.WithTopo(0, func(ctx context.Context) error {
+		return h.s.shared.Code.CheckTrigger(ctx, database, table, trigger, h.s.shared.MariaDB)
+	})
+}
+
 // confinePlan must be called for each plan of a step.
 func (h codeHost) confinePlan(p *plan.Plan) error {
 	snap := h.s.meta.WithLoadedCatalog(h.s.back.Route.Snapshot())

@@ -40,13 +40,23 @@ func (r *Runner) Confine(beyond func(database string) string) error {
 		if !readsAlike {
 			return errcode.New(errcode.UnregisteredCode, c.String())
 		}
-		if c.routine == nil || c.routine.Kind != catalog.Procedure {
-			return errcode.New(errcode.CodeLeavesShards, c.String(), what)
-		}
-		if err := r.session.CheckRegistered(c.database, c.routine); err != nil {
+		if err := r.checkRegistered(c, what); err != nil {
 			return err
 		}
 		c.isRegistered = true
 	}
 	return nil
+}
+
+// checkRegistered returns nil if c may use what, which is not on the shards of its database.
+func (r *Runner) checkRegistered(c *code, what string) error {
+	switch {
+	case c.trigger != nil:
+		return r.session.CheckTriggerRegistered(c.database, c.table, c.trigger)
+	case c.routine != nil && c.routine.Kind == catalog.Procedure:
+		return r.session.CheckRegistered(c.database, c.routine)
+	}
+	// A record would not be enough for a function. A forged view could call it with any arguments,
+	// and the gateway would send the results to the forger's server.
+	return errcode.New(errcode.CodeLeavesShards, c.String(), what)
 }

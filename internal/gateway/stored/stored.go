@@ -44,6 +44,8 @@ type Session interface {
 	FindDefiner(definer string) *users.Account
 	// CheckRegistered is coderegistry.Registry.Check.
 	CheckRegistered(database string, procedure *catalog.Routine) error
+	// CheckTriggerRegistered is coderegistry.Registry.CheckTrigger.
+	CheckTriggerRegistered(database, table string, trigger *catalog.Trigger) error
 	// UseDatabase changes the default database until restore is called.
 	UseDatabase(name string) (restore func())
 	// Catalog returns a catalog that has a database, if that exists.
@@ -387,6 +389,9 @@ type code struct {
 	// kind and name describe it in messages. routine is nil for a trigger.
 	kind, name string
 	routine    *catalog.Routine
+	// trigger and its table are set only for a trigger.
+	trigger *catalog.Trigger
+	table   string
 	// isRegistered is true once it is known that a user has defined it; see Runner.Confine.
 	isRegistered bool
 }

@@ -323,7 +323,7 @@ func (w *writer) fire(timing, event string, r *row) error {
 		f.row = r
 		c := code{
 			identity: t.Trigger, database: db.Name, program: t.program, sqlMode: t.SQLMode, charsets: t.Charsets,
-			definer: t.Definer, kind: "trigger", name: t.Name,
+			definer: t.Definer, kind: "trigger", name: t.Name, trigger: t.Trigger, table: w.target.Def.Name,
 		}
 		err := w.partOfStatement("trigger", nil, func() error {
 			raised := w.raised

@@ -21,6 +21,7 @@ import (
 	"sync/atomic"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -200,7 +201,18 @@ func (r *Registry) Copy() Records { return *r.records.Load() }
 func (r *Registry) Check(
 	ctx context.Context, database string, code *catalog.Routine, timeZone string, isMariaDB bool,
 ) error {
-	key, reported := keyOf(database, code.Kind, code.Name), reportOfRoutine(code, timeZone, isMariaDB)
+	return r.check(ctx, database, code.Kind, code.Name, reportOfRoutine(code, timeZone, isMariaDB))
+}
+
+// CheckTrigger is Check for a trigger of a table, with its original body.
+func (r *Registry) CheckTrigger(
+	ctx context.Context, database, table string, trigger *catalog.Trigger, isMariaDB bool,
+) error {
+	return r.check(ctx, database, stored.Trigger, trigger.Name, reportOfTrigger(table, trigger, isMariaDB))
+}
+
+func (r *Registry) check(ctx context.Context, database, kind, name string, reported report) error {
+	key := keyOf(database, kind, name)
 	if reported.isIn(r.Copy()[key]) {
 		return nil
 	}
@@ -209,5 +221,5 @@ func (r *Registry) Check(
 	if err != nil || reported.isIn(kv.Value) {
 		return err
 	}
-	return errcode.New(errcode.UnregisteredCode, strings.ToLower(code.Kind)+" "+database+"."+code.Name)
+	return errcode.New(errcode.UnregisteredCode, strings.ToLower(kind)+" "+database+"."+name)
 }

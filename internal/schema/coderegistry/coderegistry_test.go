@@ -94,6 +94,37 @@ func TestOnlyTheDefinedCodeIsRegistered(t *testing.T) {
 	}
 }
 
+func TestOnlyTheDefinedTriggerIsRegistered(t *testing.T) {
+	r := newRegistry(t)
+	r.define("ann", "utf8mb4", "CREATE TRIGGER take AFTER INSERT ON sale FOR EACH ROW DELETE FROM depot.stock")
+	genuine := catalog.Trigger{
+		Name: "take", Timing: "AFTER", Event: "INSERT", Body: "DELETE FROM depot.stock", Definer: "ann@%",
+		Charsets: catalog.CodeCharsets{Client: "utf8mb4", Connection: "c"},
+	}
+	check := func(table string, trigger catalog.Trigger) error {
+		return r.asked.CheckTrigger(t.Context(), "shop", table, &trigger, false)
+	}
+	if err := check("sale", genuine); err != nil {
+		t.Error(err)
+	}
+	if check("other", genuine) == nil {
+		t.Error("the trigger passes on another table")
+	}
+	for _, forge := range []func(*catalog.Trigger){
+		func(c *catalog.Trigger) { c.Definer = "root@%" },
+		func(c *catalog.Trigger) { c.Timing = "BEFORE" },
+		func(c *catalog.Trigger) { c.Event = "DELETE" },
+		func(c *catalog.Trigger) { c.Body += " LIMIT 1" },
+		func(c *catalog.Trigger) { c.Body += "/*!99999 LIMIT 1 */" },
+	} {
+		forged := genuine
+		forge(&forged)
+		if err := check("sale", forged); !errcode.Has(err, errcode.UnregisteredCode) {
+			t.Errorf("%+v: got %v", forged, err)
+		}
+	}
+}
+
 func TestConvertedCodeIsRegistered(t *testing.T) {
 	for _, c := range []struct{ charset, sent, reported string }{
 		{"latin1", "DO '\xe9'", "DO 'é'"},

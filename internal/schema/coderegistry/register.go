@@ -82,10 +82,7 @@ func (st Statement) header() string {
 	for _, p := range def.Params {
 		parts = append(parts, p.Mode, source{text: st.SQL, body: p.Def.Span, mode: st.Mode}.asciiDigest())
 	}
-	if len(parts) == 0 {
-		return ""
-	}
-	return digestOf("header", parts)
+	return headerOf(parts)
 }
 
 // attributes returns the version that the statement defines, without Code and Uses.

@@ -105,3 +105,20 @@ func reportOfRoutine(code *catalog.Routine, timeZone string, isMariaDB bool) rep
 		codes:   s.digests(), lacksHeader: true,
 	}
 }
+
+func reportOfTrigger(table string, t *catalog.Trigger, isMariaDB bool) report {
+	body := &catalog.Routine{Body: t.Body, SQLMode: t.SQLMode, Charsets: t.Charsets, Definer: t.Definer}
+	r := reportOfRoutine(body, "", isMariaDB)
+	r.Header = headerOf([]string{t.Event, t.Timing})
+	r.lacksHeader = false
+	r.Table = asciiOf(table)
+	return r
+}
+
+// headerOf returns version.Header for its parts.
+func headerOf(parts []string) string {
+	if len(parts) == 0 {
+		return ""
+	}
+	return digestOf("header", parts)
+}

@@ -236,8 +236,8 @@ func (e *encoder) statementEvent(s *changev1.Statement, number uint64) (unsealed
 	if len(s.GetDatabase()) > maxNameBytes {
 		return unsealed{}, errLongName
 	}
-	// The shard's XID and its names of databases mean nothing in this log. Its demand for primary
-	// keys does not apply either, because consumers go without some keys while streams fill a table.
+	// The shard's XID and its names of databases mean nothing in this log. Nor does its demand for
+	// primary keys, because consumers go without some keys while streams fill a table.
 	edit := event.SettingsEdit{AnyDatabase: true, XID: number, NoPrimaryKeyCheck: true}
 	variables := edit.Apply(s.GetStatusVariables())
 	query := queryEvent(s.GetThread(), s.GetDatabase(), variables, s.GetText())
