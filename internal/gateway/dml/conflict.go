@@ -521,6 +521,7 @@ func (ins *inserter) appendPartValue(
 ) ([]byte, error) {
 	isMember := typ.Kind == value.KindEnum || typ.Kind == value.KindSet
 	needsInstant := typ.Base == "timestamp" && v != nil && mayBeAmbiguous
+	isRounded := part.IsComputed && typ.Kind == value.KindDouble && typ.Length > 0
 	switch {
 	// In flags | VALUES(flags), a SET stands for its bits. Its literal is that number.
 	case isMember && part.AsNumber:
@@ -529,9 +530,9 @@ func (ins *inserter) appendPartValue(
 		return nil, errcode.New(errcode.Unsupported,
 			"an ENUM or SET of the new row in this expression of ON DUPLICATE KEY UPDATE",
 			"write CONCAT(value) for its text, or value + 0 for its number")
-	case part.NeedsColumn && v != nil:
+	case (part.NeedsColumn || isRounded) && v != nil:
 		return nil, errcode.New(errcode.Unsupported,
-			"a value of the new row whose format or collation matters in this expression of ON DUPLICATE KEY UPDATE",
+			"a new value whose digits, format or collation matter in this expression of ON DUPLICATE KEY UPDATE",
 			"use separate INSERT and UPDATE statements")
 	case needsInstant && part.StoredAsTimestamp:
 		return ins.appendInstant(dst, v)

@@ -173,10 +173,12 @@ func (w *rowWriter) collect(ctx context.Context) error {
 		}
 
 		// Rows can share a statement if it has the same literals. Two values can have the same text
-		// and still differ in their digits or bytes.
+		// and still differ in their digits, their bytes or their instant.
 		var assigned [][]byte
 		for _, v := range w.target.Values {
-			assigned = append(assigned, row[v.At], row[cmp.Or(v.Precise, v.Bytes, v.At)])
+			for _, at := range [...]int{v.At, v.Precise, v.Double, v.Bytes, v.Instant} {
+				assigned = append(assigned, row[cmp.Or(at, v.At)])
+			}
 		}
 		id := digest(shard, assigned)
 		// Each identical row adds its key again, which raises the batch's LIMIT.

@@ -17,7 +17,7 @@ import (
 // The type matters because the literal can be an operand, as in SET a = a + other.b.
 func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]byte) ([]byte, error) {
 	text := row[v.At]
-	if text == nil {
+	if text == nil && !v.IsOperand {
 		return []byte("NULL"), nil
 	}
 	if v.Instant != 0 && row[v.Instant] != nil {
@@ -33,9 +33,11 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 	kind := exec.TypeOf(&cols[v.At]).Kind()
 	switch kind {
 	case value.KindFloat, value.KindDouble, value.KindDecimal, value.KindEnum, value.KindSet:
-		// The text of these omits something that a server would use: 1 / 3 prints as 0.3333, and an
-		// ENUM as its label.
-		if v.Precise != 0 {
+		// The text of these omits something that a server would use: 1 / 3 prints as 0.3333, PI()
+		// as 3.141593, and an ENUM as its label.
+		if isFloating := kind == value.KindFloat || kind == value.KindDouble; isFloating && v.Double != 0 {
+			text = row[v.Double]
+		} else if v.Precise != 0 {
 			text = row[v.Precise]
 			kind = exec.TypeOf(&cols[v.Precise]).Kind()
 			if kind == value.KindDecimal {
@@ -57,9 +59,15 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 	case value.KindTime:
 		format = "TIME%s"
 	case value.KindBit:
+		if v.AsNumber { // as a signed number, or in IF, the plain form would have another value
+			return fmt.Appendf(nil, "CAST(0x%x AS UNSIGNED)", text), nil
+		}
 		// Like a BIT value, this form acts as a number or as bytes, depending on its context.
 		return fmt.Appendf(nil, "0x%x", text), nil
 	default:
+		if cols[v.At].Type == wire.TypeJSON {
+			return documentLiteral(v, row)
+		}
 		return r.stringLiteral(v, cols, row), nil
 	}
 	typ := &catalog.Type{Kind: kind}
@@ -88,6 +96,16 @@ func trimDecimal(text []byte, scale int, padded bool) []byte {
 	return text[:min(length, len(text))]
 }
 
+// documentLiteral returns the expression for a JSON value of MySQL. Its text would turn a DECIMAL
+// into a DOUBLE, and a date into a string.
+func documentLiteral(v plan.SelectedValue, row [][]byte) ([]byte, error) {
+	if !v.IsDocument {
+		return nil, errcode.New(errcode.Unsupported, "across shards, assigning the JSON value of this expression",
+			"enclose it in CAST(... AS JSON)")
+	}
+	return exact.AppendLiteral(nil, row[v.Bytes], &catalog.Type{Kind: value.KindJSON})
+}
+
 func (r *run) stringLiteral(v plan.SelectedValue, cols []wire.Column, row [][]byte) []byte {
 	column := &cols[v.At]
 	// The bytes of a MariaDB UUID or address are not its text.
@@ -97,9 +115,6 @@ func (r *run) stringLiteral(v plan.SelectedValue, cols []wire.Column, row [][]by
 	// The text was converted to character_set_results, which can lose characters. The bytes were
 	// not.
 	stored := row[v.Bytes]
-	if column.Type == wire.TypeJSON {
-		return fmt.Appendf(nil, "CAST(_utf8mb4 x'%x' AS JSON)", stored)
-	}
 	charset := value.Word(row[v.Bytes+1])
 	return fmt.Appendf(nil, "_%s x'%x'", charset, stored)
 }

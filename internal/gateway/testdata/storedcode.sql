@@ -706,6 +706,16 @@ CALL fold_uses(1)
 SET timestamp = 1729989000
 INSERT INTO fold (id, n) VALUES (2, 0)
 SET time_zone = '+00:00'
+-- Rows with the same local time must not share one UPDATE.
+-- MySQL itself keeps the instant only if the target is the first table of its plan.
+CREATE TABLE fold_copy (id int PRIMARY KEY, fold int, made timestamp(2) NULL) /*!999999 SHARD BY (id) */
+INSERT INTO fold_copy (id, fold) VALUES (1, 1), (2, 2), (3, 1), (4, 2), (5, 1), (6, 2), (7, 1), (8, 2)
+UPDATE fold SET made = IF(id = 1, '2024-10-27 01:30:00', '2024-10-27 00:30:00')
+SET time_zone = 'Europe/Berlin'
+@mysql UPDATE fold_copy c STRAIGHT_JOIN fold f ON f.id = c.fold SET c.made = f.made
+@mariadb @refused UPDATE fold_copy c JOIN fold f ON f.id = c.fold SET c.made = f.made
+SET time_zone = '+00:00'
+SELECT id, made FROM fold_copy ORDER BY id
 
 @section triggers and the actions of remote keys
 CREATE TABLE club (id int PRIMARY KEY, code int UNIQUE)

@@ -15,7 +15,13 @@ import (
 func AppendOperand(dst, v []byte, t *catalog.Type) ([]byte, error) {
 	literal, err := AppendLiteral(nil, v, t)
 	switch {
-	case err != nil || v == nil:
+	case err != nil:
+	case v == nil:
+		return appendNull(dst, t), nil
+	case t.Base == "timestamp" && t.Scale > 0 && literal[0] == '\'': // the zero timestamp
+		return fmt.Appendf(dst, "('0000-00-00 00:00:00.%0*d')", t.Scale, 0), nil
+	case t.Kind == value.KindBytes: // a literal would adopt the collation of a text column
+		return fmt.Appendf(dst, "CAST(%s AS BINARY)", literal), nil
 	case t.Base != "timestamp" && !Comparable(v, t): // CAST may turn an invalid date into NULL
 	case t.Kind == value.KindString && t.Collation != "":
 		return fmt.Appendf(dst, "(%s COLLATE %s)", literal, t.Collation), nil
@@ -41,6 +47,22 @@ func AppendOperand(dst, v []byte, t *catalog.Type) ([]byte, error) {
 		return fmt.Appendf(dst, "(CONVERT(%s USING %s) COLLATE `%s`)", text, t.Charset, t.Collation), err
 	}
 	return fmt.Appendf(dst, "(%s)", literal), err // so that a - -1 does not start a comment
+}
+
+// appendNull appends a NULL that gives an expression such as COALESCE the same digits as a column
+// of type t does.
+func appendNull(dst []byte, t *catalog.Type) []byte {
+	switch t.Kind {
+	case value.KindDecimal:
+		return fmt.Appendf(dst, "CAST(NULL AS DECIMAL(%d, %d))", max(t.Length, t.Scale, 1), t.Scale)
+	case value.KindFloat, value.KindDouble, value.KindDate:
+		return fmt.Appendf(dst, "CAST(NULL AS %s)", t.Base)
+	case value.KindDateTime:
+		return fmt.Appendf(dst, "CAST(NULL AS DATETIME(%d))", t.Scale)
+	case value.KindTime:
+		return fmt.Appendf(dst, "CAST(NULL AS TIME(%d))", t.Scale)
+	}
+	return append(dst, "(NULL)"...)
 }
 
 // Substitute returns an expression of the catalog with the values of a row in place of the columns,

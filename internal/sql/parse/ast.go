@@ -349,6 +349,7 @@ type FuncCall struct {
 	OrderBy     []OrderItem // GROUP_CONCAT, JSON_ARRAYAGG
 	Over        *Over       // window function
 	ReservedArg bool        // had keyword-style parts beyond plain arguments
+	CastType    string      // the first word of the type of CAST or CONVERT, in upper case
 }
 
 // Over is the OVER clause of a window function.

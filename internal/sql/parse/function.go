@@ -71,6 +71,9 @@ func (p *parser) keywordArgs(f *FuncCall) bool {
 	switch f.Name {
 	case "CAST", "CONVERT":
 		f.Args = []Expr{p.expr(0)}
+		if p.is("AS") || p.is(",") {
+			f.CastType = p.ahead(1).word
+		}
 	case "EXTRACT":
 		if !isUnit(p.tok().word) || !p.isAhead(1, "FROM") {
 			return false

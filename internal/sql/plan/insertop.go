@@ -130,6 +130,9 @@ type UpsertPart struct {
 	AsText bool
 	// NeedsColumn is true if the context depends on a format or collation that no constant has.
 	NeedsColumn bool
+	// IsComputed is true for a fraction that a derived table or view of the query computes. It can
+	// have more digits than its type shows.
+	IsComputed bool
 	// StoredAsTimestamp is true if Text is the whole value of a TIMESTAMP column.
 	StoredAsTimestamp bool
 	// StoredAsYear is true if MySQL assigns Text to a YEAR column. It converts a column that has a

@@ -82,11 +82,16 @@ type SelectedValue struct {
 	At      int
 	Type    *catalog.Type // if set, the value is encoded by exact.Select
 	Precise int           // the value as a number, with the digits that its text omits
+	Double  int           // the value with all digits, if it turns out to be a FLOAT or DOUBLE
 	Padded  bool          // a quotient that is stored as text, with a multiple of nine decimals
 	Bytes   int           // the value's stored bytes, followed by a column with their character set
 	Instant int           // the result of exact.LaterInstant for a TIMESTAMP
 	// IsOperand is true if the constant needs the collation or precision of Type.
 	IsOperand bool
+	// IsDocument is true for a JSON value of MySQL. Bytes then has the result of exact.Select.
+	IsDocument bool
+	// AsNumber is true if the context is numeric, so that a BIT is not its bytes.
+	AsNumber bool
 }
 
 // Inputs implements Op.

@@ -248,11 +248,16 @@ func (p *assignmentPlanner) staysOnShard(e parse.Expr, use operandUse, isReturne
 // selectAssigned returns the placeholder for the whole value of a column, which may be nil.
 func (p *assignmentPlanner) selectAssigned(e parse.Expr, column *semantics.Column) *plan.Text {
 	if column == nil {
-		return p.selectValue(e, isFloat(p.ColumnOf(e)), false, false)
+		return p.selectValue(e, valueNeeds{precise: isFloat(p.ColumnOf(e))})
 	}
+	if source := p.columnType(e); source != nil && p.copiesDifferently(source, column.Type) {
+		p.refuse("copying another table's " + source.Base + " to a " + column.Type.Base + " column without CAST")
+	}
+	unit, result := resultOf(p.Unit, e)
 	usedAsNumber, padded := storesNumbers(column.Type), false
+	// A server stores the label of an ENUM or SET that IF returns, but would multiply its number.
+	storesLabel := !isMember(unit.ColumnOf(result)) && mayReturn(unit, result, isMember)
 	if !usedAsNumber {
-		unit, result := resultOf(p.Unit, e)
 		class, isRounded := unit.TypeOf(result).Class, p.isRounded(e)
 		// Even a string column gets all digits of a FLOAT, and those that 1 / 3 hides.
 		usedAsNumber = class == semantics.Inexact
@@ -261,12 +266,16 @@ func (p *assignmentPlanner) selectAssigned(e parse.Expr, column *semantics.Colum
 			p.refuse("storing a fraction that a subquery or view computes in a string column without CAST")
 		}
 		// It depends on the plan of the join whether a server stores the bytes or the digits.
-		if source := unit.ColumnOf(result); isBit(source) && column.Type.Kind != value.KindBit {
+		if mayReturn(unit, result, isBit) {
 			p.refuse("storing a BIT in a string column without CAST")
 		}
 	}
-	precise := padded || usedAsNumber && p.hidesDigits(e)
-	return p.asAssigned(p.selectValue(e, precise, padded, p.mayCopyInstant(e, column)), e, column.Type)
+	hidesDigits := usedAsNumber && !storesLabel && p.hidesDigits(e)
+	needs := valueNeeds{
+		precise: padded || hidesDigits, padded: padded, double: true,
+		number: storesNumbers(column.Type), instant: p.mayCopyInstant(e, column),
+	}
+	return p.asAssigned(p.selectValue(e, needs), e, column.Type)
 }
 
 // selectOperand returns the placeholder for a part of the value that is assigned to a column, which
@@ -290,7 +299,10 @@ func (p *assignmentPlanner) selectOperand(
 	case isColumn && !usedAsNumber && keepsTypeAsOperand(named.Type, use):
 		return p.selectColumn(e, named.Type)
 	}
-	selected := p.selectValue(e, usedAsNumber && p.hidesDigits(e), false, p.mayCopyInstant(e, column))
+	selected := p.selectValue(e, valueNeeds{
+		precise: usedAsNumber && p.hidesDigits(e), double: usedAsNumber, number: usedAsNumber,
+		instant: p.mayCopyInstant(e, column),
+	})
 	if use.kind == anyUse && isPredicate(e) { // JSON functions tell TRUE from 1
 		return plan.Wrap("(", selected, " <> 0)")
 	}
@@ -301,7 +313,7 @@ func (p *assignmentPlanner) selectOperand(
 func (p *assignmentPlanner) hidesDigits(e parse.Expr) bool {
 	unit, result := resultOf(p.Unit, e)
 	isRoundedQuotient := p.isRounded(e) && unit.TypeOf(result).Class == semantics.Quotient
-	return isInexact(p.Unit, e) && !isRoundedQuotient
+	return isInexact(p.Unit, e) && !isRoundedQuotient && !choosesString(unit, result)
 }
 
 // isRounded reports whether e is a column of a derived table or view whose rows a server keeps in a
@@ -312,17 +324,25 @@ func (p *assignmentPlanner) isRounded(e parse.Expr) bool {
 		return false
 	}
 	// MariaDB merges only views into an UPDATE.
-	if p.b.env.Mode.MariaDB && !c.Source.IsView() {
-		return true
-	}
-	block := c.Source.Query.Unparen().Block
+	return p.b.env.Mode.MariaDB && !c.Source.IsView() || isMaterialized(c.Source.Query)
+}
+
+// isMaterialized reports whether a server cannot merge a derived table into its outer query.
+func isMaterialized(query *semantics.Query) bool {
+	block := query.Unparen().Block
 	return block == nil || block.Grouped() || block.Distinct()
 }
 
 // keepsTypeAsOperand reports whether a column needs the constant of exact.AppendOperand, because a
-// plain literal would lack its collation or would print other digits.
+// plain literal would lack its collation or would print other digits. A plain NULL has no digits.
 func keepsTypeAsOperand(t *catalog.Type, use operandUse) bool {
-	return t.Kind == value.KindFloat || t.Collation != "" && use.kind == anyUse
+	switch t.Kind {
+	case value.KindFloat, value.KindDouble, value.KindDecimal, value.KindBytes:
+		return true
+	case value.KindDate, value.KindDateTime, value.KindTime:
+		return t.Base != "timestamp" // it may need SelectedValue.Instant
+	}
+	return t.Collation != "" && use.kind == anyUse
 }
 
 func isPredicate(e parse.Expr) bool {
@@ -350,12 +370,15 @@ func (p *assignmentPlanner) isSearchedSet(e, assigned parse.Expr) (found bool) {
 // hasConstant reports whether a constant can stand for e, which is no plain column, in its context.
 func (p *assignmentPlanner) hasConstant(e parse.Expr, use operandUse) bool {
 	unit, result := resultOf(p.Unit, e)
+	if use.setsScale {
+		return false
+	}
 	if isPredicate(result) {
 		return true
 	}
 	// Servers differ in whether a choice or a subquery passes on the number of an ENUM or SET.
 	if use.takesNumber() {
-		return !choosesMember(unit, result)
+		return !mayReturn(unit, result, isMember)
 	}
 	// In any other context, the result must not take its format or collation from a column.
 	if use.kind == copiedUse && unit.TypeOf(result).Class == semantics.Text {
@@ -386,24 +409,24 @@ func hasPlainText(u *semantics.Unit, e parse.Expr, use operandUse) bool {
 	return false
 }
 
-// choosesMember reports whether the result of e may be the value of an ENUM or SET column.
-func choosesMember(u *semantics.Unit, e parse.Expr) bool {
-	u, e = resultOf(u, e)
-	return isMember(u.ColumnOf(e)) ||
-		slices.ContainsFunc(chosenOperands(e), func(result parse.Expr) bool { return choosesMember(u, result) })
-}
-
 // asAssigned adapts the literal for e, so that a column of type target converts it as it would e.
-// MySQL takes the year of a date or time literal. But it stores a column of such a type in a YEAR
-// as a number, and a subquery or a choice between such values as a string. Both usually fail.
+// MySQL converts a date or time literal by its meaning. But it stores a column of such a type in a
+// YEAR as a number, and a subquery or a choice between such values in any column as a string.
 func (p *assignmentPlanner) asAssigned(literal *plan.Text, e parse.Expr, target *catalog.Type) *plan.Text {
-	isYear := target != nil && target.Kind == value.KindYear
-	if p.b.env.Mode.MariaDB || !isYear || !p.mayBeTemporal(e) {
+	unit, result := resultOf(p.Unit, e)
+	mayBeTime := mayReturn(unit, result, func(c *semantics.Column) bool { return hasKind(c, value.KindTime) })
+	readsOtherwise := storesNumbers(target) || target.Kind == value.KindTime || mayBeTime
+	if p.b.env.Mode.MariaDB || !readsOtherwise {
+		return literal
+	}
+	if unit.TypeOf(result).Numeric() || !p.mayBeTemporal(e) {
 		return literal
 	}
 	switch x := e.(type) {
 	case *parse.ColumnRef:
-		return plan.Wrap("(", literal, " + 0)")
+		if target.Kind == value.KindYear {
+			return plan.Wrap("(", literal, " + 0)")
+		}
 	case *parse.Subquery, *parse.CaseExpr:
 		return plan.Wrap("COALESCE(", literal, ")")
 	case *parse.FuncCall:
@@ -430,12 +453,12 @@ func (p *assignmentPlanner) mayBeTemporal(e parse.Expr) (found bool) {
 
 func isMember(c *semantics.Column) bool { return c != nil && c.Type != nil && c.Type.Values != nil }
 
-func isBit(c *semantics.Column) bool {
-	return c != nil && c.Type != nil && c.Type.Kind == value.KindBit
-}
+func isBit(c *semantics.Column) bool { return hasKind(c, value.KindBit) }
 
-func isFloat(c *semantics.Column) bool {
-	return c != nil && c.Type != nil && c.Type.Kind == value.KindFloat
+func isFloat(c *semantics.Column) bool { return hasKind(c, value.KindFloat) }
+
+func hasKind(c *semantics.Column, kind value.Kind) bool {
+	return c != nil && c.Type != nil && c.Type.Kind == kind
 }
 
 // readsAssigned reports whether c is an assigned column, or one that a view computes from one.
@@ -533,9 +556,11 @@ func (p *assignmentPlanner) mayCopyInstant(e parse.Expr, column *semantics.Colum
 	return found
 }
 
-// selectValue adds e to Select and returns its placeholder. For precise, padded and instant, see
-// plan.SelectedValue.
-func (p *assignmentPlanner) selectValue(e parse.Expr, precise, padded, instant bool) *plan.Text {
+// valueNeeds says which fields of a plan.SelectedValue its context needs.
+type valueNeeds struct{ precise, padded, double, number, instant bool }
+
+// selectValue adds e to Select and returns its placeholder.
+func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Text {
 	// Select runs before the write, so a column that has been assigned becomes its literal.
 	p.b.walk(e, func(n parse.Node) bool {
 		ref, ok := n.(*parse.ColumnRef)
@@ -557,23 +582,44 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, precise, padded, instant b
 	if c := p.ColumnOf(e); c != nil {
 		declared = c.Type
 	}
-	selected := plan.SelectedValue{At: len(p.items), Padded: padded}
+	selected := plan.SelectedValue{At: len(p.items), Padded: needs.padded, AsNumber: needs.number}
+	isRepeatable := p.EffectOf(p.Unit, e) != logical.Serial // a further item evaluates e again
+	// Unlike MySQL, MariaDB also rounds a DOUBLE in a temporary table.
+	isRoundedDouble := p.b.env.Mode.MariaDB && p.isRounded(e)
+	mayHideDigits := isRepeatable && !isRoundedDouble && mayBeRoundedDouble(p.Unit, e)
+	needs.double = needs.double && mayHideDigits
+	if needs.double && class == semantics.Inexact {
+		needs.precise = false // the value is certain to be no DECIMAL
+	}
 	switch {
 	case declared != nil && (class == semantics.Text || declared.Kind == value.KindJSON):
 		// The type is known, so the value can be encoded without loss.
 		selected.Type = declared
 		p.items = append(p.items, transferText(text, declared))
-	case precise && class != semantics.Text && p.EffectOf(p.Unit, e) != logical.Serial:
-		// The product shows the hidden digits. It evaluates e again, which must not change state.
+	case isDocument(p.Unit, e):
+		selected.Bytes = -1 // modifier.query sets the position when all items are known
+		selected.IsDocument = !p.b.env.Mode.MariaDB
+		// MariaDB underestimates the length of a document that JSON_SET extends, and the derived
+		// table of modifier.query would cut it off. The spaces only widen the type.
+		if p.b.env.Mode.MariaDB {
+			text = plan.Wrap("CONCAT(", text, ", COALESCE('', SPACE(65536)))")
+		}
+		p.items = append(p.items, text)
+	case needs.precise && class != semantics.Text && isRepeatable:
+		// The product shows the hidden digits.
 		selected.Precise = selected.At + 1
 		p.items = append(p.items, text, plan.Wrap("", text, " * 1.000000000000000000"))
 	default:
 		p.items = append(p.items, text)
 		if class == semantics.Unknown || class == semantics.Text {
-			selected.Bytes = -1 // modifier.query sets the position when all items are known
+			selected.Bytes = -1
 		}
 	}
-	if instant {
+	if needs.double {
+		selected.Double = len(p.items)
+		p.items = append(p.items, plan.Wrap("", text, " * 1e0"))
+	}
+	if needs.instant {
 		selected.Instant = len(p.items)
 		p.items = append(p.items, plan.Substitute(exact.LaterInstant("?"), text))
 	}

@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
@@ -343,7 +344,11 @@ func (m *modifier) query() *plan.Text {
 		outer := "SELECT _rows.*"
 		for i, v := range m.encoded {
 			v.Bytes = len(m.items) + 2*i
-			outer += fmt.Sprintf(", CAST(%[1]s AS BINARY), CAST(CHARSET(%[1]s) AS BINARY)", alias(v.At))
+			stored := "CAST(" + alias(v.At) + " AS BINARY)"
+			if v.IsDocument {
+				stored = exact.Select("_rows."+alias(v.At), &catalog.Type{Kind: value.KindJSON})
+			}
+			outer += fmt.Sprintf(", %s, CAST(CHARSET(%s) AS BINARY)", stored, alias(v.At))
 		}
 		query = plan.Wrap(outer+" FROM (", query, ") AS _rows")
 	}

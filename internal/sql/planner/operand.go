@@ -3,6 +3,7 @@ package planner
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -30,6 +31,12 @@ type operandUse struct {
 	// within is, for anyUse, the innermost enclosing expression that has another kind of use. The
 	// type of the operand cannot matter outside it.
 	within parse.Node
+	// setsScale is true within the second argument of ROUND or TRUNCATE, if the format of the
+	// result matters. A constant there decides the number of decimals, but a column does not.
+	setsScale bool
+	// isEmbedded is true if MariaDB puts the operand into a JSON document. It quotes a constant,
+	// but not a JSON column.
+	isEmbedded bool
 }
 
 func (u operandUse) takesNumber() bool { return u.kind == numberUse || u.kind == comparedUse }
@@ -53,7 +60,7 @@ func (a *analysis) operandUses(
 		own := uses[n]
 		parse.Walk(n, func(operand parse.Node) bool {
 			if operand != n {
-				uses[operand] = operandUse{within: cmp.Or(own.within, n)}
+				uses[operand] = operandUse{within: cmp.Or(own.within, n), setsScale: own.setsScale}
 			}
 			return operand == n
 		})
@@ -64,8 +71,18 @@ func (a *analysis) operandUses(
 		if x, ok := n.(*parse.Collate); ok { // it replaces the operand's own collation
 			mark(operandUse{kind: copiedUse}, x.Expr)
 		}
-		if own.kind != anyUse {
+		// Beside a string, a number is first converted to its text.
+		if own.kind == copiedUse || own.takesNumber() && !choosesString(a.Unit, n) {
 			mark(own, chosenOperands(n)...)
+		}
+		if own.isEmbedded {
+			mark(own, chosenOperands(n)...)
+		}
+		if a.b.env.Mode.MariaDB {
+			mark(operandUse{within: cmp.Or(own.within, n), isEmbedded: true}, embeddedOperands(n)...)
+		}
+		if decimals := variableDecimals(n); decimals != nil && !own.takesNumber() {
+			mark(operandUse{within: n, setsScale: true}, decimals)
 		}
 		if own.takesNumber() {
 			mark(own, arithmeticOperands(n, isNumber)...)
@@ -81,6 +98,36 @@ func (a *analysis) operandUses(
 func isConcatenation(call *parse.FuncCall) bool {
 	return call.Name == "CONCAT" || call.Name == "CONCAT_WS"
 }
+
+// embeddedOperands returns the operands that n puts into a JSON document as keys, paths or values.
+func embeddedOperands(n parse.Node) []parse.Expr {
+	if call, ok := n.(*parse.FuncCall); ok {
+		switch call.Name {
+		case "JSON_ARRAY", "JSON_OBJECT":
+			return call.Args
+		case "JSON_SET", "JSON_INSERT", "JSON_REPLACE", "JSON_ARRAY_APPEND", "JSON_ARRAY_INSERT":
+			return call.Args[min(1, len(call.Args)):]
+		}
+	}
+	return nil
+}
+
+// variableDecimals returns the second argument of ROUND or TRUNCATE if it reads a column, or nil.
+func variableDecimals(n parse.Node) (decimals parse.Expr) {
+	call, ok := n.(*parse.FuncCall)
+	if !ok || !rounds(call) || len(call.Args) != 2 {
+		return nil
+	}
+	parse.Walk(call.Args[1], func(n parse.Node) bool {
+		if _, ok := n.(*parse.ColumnRef); ok {
+			decimals = call.Args[1]
+		}
+		return decimals == nil
+	})
+	return decimals
+}
+
+func rounds(call *parse.FuncCall) bool { return call.Name == "ROUND" || call.Name == "TRUNCATE" }
 
 // conditionsOf returns the operands of which n only asks whether they are true or NULL.
 func conditionsOf(n parse.Node) (conditions []parse.Expr) {
@@ -121,6 +168,10 @@ func chosenOperands(n parse.Node) (results []parse.Expr) {
 	switch x := n.(type) {
 	case *parse.Paren:
 		return []parse.Expr{x.Expr}
+	case *parse.Unary:
+		if x.Op == "+" { // a server ignores it
+			return []parse.Expr{x.Expr}
+		}
 	case *parse.CaseExpr:
 		for _, when := range x.Whens {
 			results = append(results, when.Result)
@@ -143,7 +194,7 @@ func chosenOperands(n parse.Node) (results []parse.Expr) {
 func arithmeticOperands(n parse.Node, isNumber func(parse.Expr) bool) []parse.Expr {
 	switch x := n.(type) {
 	case *parse.Unary:
-		if slices.Contains([]string{"-", "+", "~"}, x.Op) {
+		if slices.Contains([]string{"-", "~"}, x.Op) {
 			return []parse.Expr{x.Expr}
 		}
 	case *parse.Binary:
@@ -176,7 +227,10 @@ func (a *analysis) isNumber(e parse.Expr) bool {
 // column, and otherwise nil.
 func (a *analysis) needsColumn(t *catalog.Type, use operandUse, typeOf func(parse.Node) *catalog.Type) bool {
 	hasFixedScale := t.Length > 0 && (t.Kind == value.KindFloat || t.Kind == value.KindDouble)
+	mayBeMariaDBJSON := t.Base == "longtext" && t.Collation == "utf8mb4_bin"
 	switch {
+	case use.setsScale, use.isEmbedded && mayBeMariaDBJSON:
+		return true
 	case use.kind == comparedUse:
 		// A server compares FLOAT(M,D) only up to its last decimal.
 		return hasFixedScale && t.Kind == value.KindFloat
@@ -197,6 +251,32 @@ func (a *analysis) needsColumn(t *catalog.Type, use operandUse, typeOf func(pars
 		return !meetsOtherCollation
 	})
 	return meetsOtherCollation
+}
+
+// copiesDifferently reports whether a server stores another value in a column of type target, which
+// may be nil, if a constant replaces a column of type source. It has rules of its own for copying
+// one column to another.
+func (a *analysis) copiesDifferently(source, target *catalog.Type) bool {
+	if target == nil {
+		return false
+	}
+	isLong := strings.HasSuffix(target.Base, "text") || strings.HasSuffix(target.Base, "blob")
+	isMySQL := !a.b.env.Mode.MariaDB
+	switch source.Kind {
+	case value.KindFloat, value.KindYear: // a TEXT gets 1.1, but a VARCHAR 1.100000023841858
+		return isLong
+	case value.KindNull: // MariaDB copies the bytes of a UUID or an address
+		return target.Kind == value.KindBytes
+	case value.KindJSON:
+		return target.Kind == value.KindYear || semantics.Classify(target).Class == semantics.Temporal
+	case value.KindDate: // MySQL appends a time of day
+		isInteger := target.Kind == value.KindInt || target.Kind == value.KindUint
+		return isMySQL && (isInteger || target.Kind == value.KindBit)
+	case value.KindDateTime, value.KindTime:
+		return isMySQL && target.Kind == value.KindBit
+	}
+	hasFormat := source.Zerofill || source.Kind == value.KindDouble && source.Length > 0
+	return isLong && hasFormat
 }
 
 // columnType returns the type of a node that is a column of a known type, and otherwise nil.
@@ -238,7 +318,7 @@ func isInexact(u *semantics.Unit, n parse.Node) (found bool) {
 		case *parse.Binary:
 			found = found || x.Op == "/"
 		case *parse.FuncCall:
-			found = found || x.Name == "AVG"
+			found = found || x.Name == "AVG" || x.CastType == "FLOAT"
 		case *parse.ColumnRef:
 			c := u.ColumnOf(x)
 			found = found || isFloat(c) || isMember(c)
@@ -259,13 +339,22 @@ func computesFraction(u *semantics.Unit, e parse.Node) bool {
 		return true
 	}
 	operands := slices.Concat(chosenOperands(e), arithmeticOperands(e, func(parse.Expr) bool { return true }))
-	if call, ok := e.(*parse.FuncCall); ok && (call.Name == "ROUND" || call.Name == "TRUNCATE") {
-		return false
+	if call, ok := e.(*parse.FuncCall); ok && rounds(call) {
+		return variableDecimals(call) != nil
 	}
+	readsNumbers := len(chosenOperands(e)) == 0 && !slices.ContainsFunc(operands, isInterval)
 	return slices.ContainsFunc(operands, func(operand parse.Expr) bool {
 		inner, result := resultOf(u, operand)
 		t := inner.TypeOf(result)
 		hasDecimals := t.Numeric() && (t.Class != semantics.Exact || t.Scale > 0)
+		if c := inner.ColumnOf(result); c != nil && t.Class == semantics.Temporal {
+			hasDecimals = readsNumbers && c.Type.Scale > 0 // the fraction of a second
+		}
 		return hasDecimals || computesFraction(inner, result)
 	})
+}
+
+func isInterval(e parse.Expr) bool {
+	_, ok := e.(*parse.Interval)
+	return ok
 }

@@ -49,8 +49,15 @@ func (ins *insertPlanner) planUpsert() (err error) {
 				part.Source, err = ins.sourceColumn(ref)
 			}
 			if part.Inserted >= 0 || part.Source >= 0 {
-				t := ins.columnType(n)
-				part.NeedsColumn = t != nil && ins.needsColumn(t, uses[n], ins.columnType)
+				if t := ins.columnType(n); t != nil {
+					isCopied := n == parse.Node(semantics.Unparen(set.Value)) && ins.copiesDifferently(t, target)
+					convertsOthers := uses[n].kind == copiedUse && ins.imposesCharset(t, uses)
+					part.NeedsColumn = isCopied || convertsOthers || ins.needsColumn(t, uses[n], ins.columnType)
+				}
+				part.NeedsColumn = part.NeedsColumn || uses[n].setsScale
+				if part.Source >= 0 {
+					ins.checkComputed(n, &part)
+				}
 				references[n.Range()] = part
 			}
 			if ins.valuesArgument(n) == nil {
@@ -91,6 +98,49 @@ func (ins *insertPlanner) planUpsert() (err error) {
 	return nil
 }
 
+// imposesCharset reports whether the constant for a column of type t could change another string
+// that becomes a part of the result. Its explicit collation converts that string to its own
+// character set, which is without loss only from a text to utf8mb4.
+func (ins *insertPlanner) imposesCharset(t *catalog.Type, uses map[parse.Node]operandUse) bool {
+	if t.Collation == "" {
+		return false
+	}
+	ins.Meter.Scan(len(uses))
+	for n, use := range uses {
+		other := ins.columnType(n)
+		if other == nil || use.kind != copiedUse {
+			continue
+		}
+		hasOtherCharset := other.Collation != "" && other.Charset != t.Charset
+		if other.Kind == value.KindBytes || hasOtherCharset && t.Charset != "utf8mb4" {
+			return true
+		}
+	}
+	return false
+}
+
+// checkComputed marks a part that reads a fraction which a merged derived table or view computes.
+// A server would use all its digits, but the staging table has only those that its type shows.
+func (ins *insertPlanner) checkComputed(n parse.Node, part *plan.UpsertPart) {
+	c := ins.queryColumn(n)
+	if c == nil || c.Source.Kind != semantics.Derived {
+		return
+	}
+	if c.Source.Query == nil || isMaterialized(c.Source.Query) {
+		return
+	}
+	query, at := c.Source.Query.Unparen(), slices.Index(c.Source.Columns, c)
+	if at >= len(query.Outputs) || query.Outputs[at].Expr == nil {
+		return
+	}
+	unit, result := resultOf(query.Unit, query.Outputs[at].Expr)
+	if call, ok := result.(*parse.FuncCall); ok && rounds(call) || unit.ColumnOf(result) != nil {
+		return
+	}
+	part.IsComputed = mayBeRoundedDouble(unit, result)
+	part.NeedsColumn = part.NeedsColumn || unit.TypeOf(result).Class == semantics.Quotient
+}
+
 // mayBeNumber also knows the columns of the new row.
 func (ins *insertPlanner) mayBeNumber(e parse.Expr) bool {
 	e = semantics.Unparen(e)
@@ -113,14 +163,25 @@ func (ins *insertPlanner) columnType(n parse.Node) *catalog.Type {
 	if at := ins.insertedColumn(n); at >= 0 {
 		return &ins.def.Columns[at].Type
 	}
-	ref, isName := n.(*parse.ColumnRef)
-	if t := ins.analysis.columnType(n); t != nil || !isName || !ins.op.Select {
+	if t := ins.analysis.columnType(n); t != nil {
 		return t
+	}
+	if c := ins.queryColumn(n); c != nil {
+		return c.Type
+	}
+	return nil
+}
+
+// queryColumn returns the column of the query's tables that a node names, or nil.
+func (ins *insertPlanner) queryColumn(n parse.Node) *semantics.Column {
+	ref, isName := n.(*parse.ColumnRef)
+	if !isName || !ins.op.Select {
+		return nil
 	}
 	if block := ins.Root.Block.Nested[0].Unparen().Block; block != nil {
 		for _, s := range block.Sources {
 			if c := s.Column(ref.Name.Name); c != nil && cmp.Or(ref.Table.Name.Name, s.Name) == s.Name {
-				return c.Type
+				return c
 			}
 		}
 	}

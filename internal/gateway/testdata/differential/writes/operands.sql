@@ -1,0 +1,61 @@
+# Values that are read on one shard and written as constants on another.
+# An upsert that changes the unique key becomes an UPDATE.
+CREATE TABLE origin (id INT PRIMARY KEY, i INT, de DECIMAL(30,20), f FLOAT, d DOUBLE, dm DOUBLE(10,3), z INT(5) ZEROFILL, b BIT(64), e ENUM('20','10'), bi VARBINARY(9), day DATE, at DATETIME(3), tm TIME, j JSON) /* SHARD BY (id) */
+CREATE TABLE copy (id INT PRIMARY KEY, origin INT, n BIGINT DEFAULT 3, de DECIMAL(40,15) DEFAULT 1.25, d DOUBLE, v VARCHAR(99) DEFAULT 'B', bi VARBINARY(20), t TEXT, at DATETIME(2), ts TIMESTAMP(2) NULL, j JSON, UNIQUE KEY (origin)) /* SHARD BY (id) */
+INSERT INTO origin VALUES (1, 7, 1.12345678901234567891, 1.1, 2.34567, 1.123, 42, 18446744073709551615, '10', 'b', '2020-01-02', '2020-01-02 03:04:05.6', '10:11:12', '{"a": 1}'), (4, 1, 1.5, 1e20, 0.5, 2.5, 1, 65, '20', 'B', '1999-12-31', '1999-12-31 23:59:59', '11:01:02', '[2]')
+INSERT INTO copy (id, origin) VALUES (4, 1), (1, 4)
+
+# A DOUBLE with a fixed number of decimals has more digits than it shows.
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.d = o.i * PI(), c.v = o.i * PI()
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.d = o.dm * o.dm, c.de = COALESCE(o.dm * o.dm, 0)
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.d = ROUND(o.d, 2) * 1.075
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.d = CAST(o.de AS FLOAT), c.v = CAST(o.de AS FLOAT)
+@undone copy UPDATE copy SET d = (SELECT SUM(dm * dm) FROM origin), de = (SELECT STD(i / 3) FROM origin)
+@refused INSERT INTO copy (id) SELECT id FROM (SELECT id, i * PI() AS q FROM origin) o ON DUPLICATE KEY UPDATE d = o.q
+@refused INSERT INTO copy (id) SELECT id FROM (SELECT id, i / 3 AS q FROM origin) o ON DUPLICATE KEY UPDATE d = o.q
+@undone copy INSERT INTO copy (id) SELECT id FROM (SELECT id, ROUND(i / 3, 2) AS q, d * 2 AS r FROM origin) o ON DUPLICATE KEY UPDATE de = o.q, d = o.r
+
+# JSON keeps the types of its scalars, and its whole text.
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.j = JSON_OBJECT('a', o.de, 'f', o.f)
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.v = JSON_SET('{}', '$.a', o.day)
+@undone copy UPDATE copy SET j = (SELECT JSON_ARRAYAGG(de) FROM origin WHERE id = copy.origin)
+@mysql UPDATE origin SET j = JSON_OBJECT('a', de)
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.j = COALESCE(JSON_EXTRACT(o.j, '$.a'), o.j)
+@undone copy UPDATE copy SET j = (SELECT j FROM origin WHERE id = copy.origin)
+@mysql @refused UPDATE copy SET j = (SELECT j FROM origin WHERE id = 1 UNION ALL SELECT j FROM origin WHERE i = 99)
+@mariadb @refused INSERT INTO copy (id, origin, j) VALUES (2, 1, '[1]') ON DUPLICATE KEY UPDATE j = JSON_ARRAY(VALUES(j)), origin = 7
+@undone copy INSERT INTO copy (id, origin, j) VALUES (2, 1, '[1]') ON DUPLICATE KEY UPDATE j = JSON_SET(VALUES(j), '$[0]', 2), origin = 7
+
+# BIT, ENUM and choices between numbers and strings.
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.d = o.b, c.de = o.b
+@undone copy UPDATE copy c STRAIGHT_JOIN origin o ON o.id = c.origin SET c.n = c.n + 1, c.de = IF(c.n, o.b, 0)
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.d = COALESCE(o.f, o.bi)
+@undone copy UPDATE copy c STRAIGHT_JOIN origin o ON o.id = c.origin SET c.n = c.n + 1, c.d = IF(c.n, o.f, c.v)
+@refused UPDATE copy SET v = (SELECT MAX(b) FROM origin)
+
+# A server has rules of its own for copying a column, and for the result of a subquery.
+@refused UPDATE copy c JOIN origin o ON o.id = c.origin SET c.t = o.f
+@refused UPDATE copy c JOIN origin o ON o.id = c.origin SET c.t = o.z
+@refused INSERT INTO copy (id) SELECT id FROM origin o ON DUPLICATE KEY UPDATE t = o.f
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.t = CAST(o.f AS CHAR)
+@mysql @refused UPDATE copy c JOIN origin o ON o.id = c.origin SET c.n = o.day
+@mysql @refused UPDATE copy c JOIN origin o ON o.id = c.origin SET c.at = o.j
+@undone copy UPDATE copy SET n = (SELECT day FROM origin WHERE id = copy.origin)
+@mysql @undone copy UPDATE copy SET at = (SELECT tm FROM origin WHERE id = copy.origin)
+
+# The decimals of a number that is stored as text.
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.v = o.at + 0
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.d = ROUND(c.de, o.i), c.v = CONCAT(ROUND(o.de, o.i))
+@refused UPDATE copy c JOIN origin o ON o.id = c.origin SET c.v = ROUND(c.de, o.i)
+@refused INSERT INTO copy (id, origin, n) VALUES (2, 1, 1) ON DUPLICATE KEY UPDATE v = CONCAT(ROUND(de, VALUES(n))), origin = 7
+@undone copy INSERT INTO copy (id, origin, de) VALUES (2, 1, NULL) ON DUPLICATE KEY UPDATE v = CONCAT(COALESCE(VALUES(de), n)), origin = 7
+@undone copy INSERT INTO copy (id, origin) VALUES (2, 1) ON DUPLICATE KEY UPDATE v = COALESCE(VALUES(at), DATE'2020-01-02'), origin = 7
+
+# Binary strings.
+@undone copy UPDATE copy c STRAIGHT_JOIN origin o ON o.id = c.origin SET c.v = UPPER(c.v), c.n = (c.v = o.bi)
+@undone copy INSERT INTO copy (id, origin, bi) VALUES (2, 1, 'b') ON DUPLICATE KEY UPDATE n = (v = VALUES(bi)), origin = 7
+@refused INSERT INTO copy (id, origin, v) VALUES (2, 1, 'a') ON DUPLICATE KEY UPDATE bi = CONCAT(bi, VALUES(v)), origin = 7
+
+SET sql_mode = ''
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.n = IF(o.i, o.e, NULL)
+@undone copy INSERT INTO copy (id, origin, ts) VALUES (2, 1, 0) ON DUPLICATE KEY UPDATE v = VALUES(ts), origin = 7

@@ -1,0 +1,112 @@
+package planner
+
+import (
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+)
+
+// The text of a selected value can omit a part of it. This file recognizes the expressions for
+// which Select must return more, also where semantics.TypeOf knows no type.
+
+// returnedOperands returns the operands of which e returns one, also after comparing them.
+func returnedOperands(e parse.Expr) []parse.Expr {
+	if call, ok := e.(*parse.FuncCall); ok {
+		switch call.Name {
+		case "MIN", "MAX", "ANY_VALUE", "NULLIF":
+			return call.Args[:min(1, len(call.Args))]
+		}
+	}
+	return chosenOperands(e)
+}
+
+// mayReturn reports whether the result of e may be the value of a column that matches.
+func mayReturn(u *semantics.Unit, e parse.Expr, matches func(*semantics.Column) bool) bool {
+	u, e = resultOf(u, e)
+	return matches(u.ColumnOf(e)) ||
+		slices.ContainsFunc(returnedOperands(e), func(result parse.Expr) bool { return mayReturn(u, result, matches) })
+}
+
+// choosesString reports whether n chooses between operands of which one is known to be a string,
+// a date or a time.
+func choosesString(u *semantics.Unit, n parse.Node) bool {
+	operands := chosenOperands(n)
+	return len(operands) > 1 && slices.ContainsFunc(operands, func(operand parse.Expr) bool {
+		inner, result := resultOf(u, operand)
+		class := inner.TypeOf(result).Class
+		isString := class == semantics.Text || class == semantics.Temporal || isMember(inner.ColumnOf(result))
+		return isString || choosesString(inner, result)
+	})
+}
+
+// mayBeRoundedDouble reports whether e is a number that may be a DOUBLE with a fixed number of
+// decimals. A server prints only those, but stores all: ROUND(d, 2) * 1.075 shows three.
+func mayBeRoundedDouble(u *semantics.Unit, e parse.Expr) bool {
+	u, e = resultOf(u, e)
+	if c := u.ColumnOf(e); c != nil {
+		return isFloat(c) || hasKind(c, value.KindDouble) && c.Type.Length > 0
+	}
+	operands := slices.Concat(returnedOperands(e), arithmeticOperands(e, func(parse.Expr) bool { return true }))
+	if call, ok := e.(*parse.FuncCall); ok {
+		switch call.Name {
+		case "PI", "STD", "STDDEV", "STDDEV_POP", "STDDEV_SAMP", "VARIANCE", "VAR_POP", "VAR_SAMP":
+			return true
+		case "CAST", "CONVERT":
+			return call.CastType == "FLOAT" || call.CastType == "DOUBLE"
+		case "ROUND", "TRUNCATE", "FLOOR", "CEIL", "CEILING": // these fix the decimals of any DOUBLE
+			return len(call.Args) > 0 && !isDecimalOrTime(u, call.Args[0])
+		case "SUM", "AVG":
+			operands = call.Args
+		case "GREATEST", "LEAST": // the result is no number if an operand is a string or a time
+			isStringOrTime := func(e parse.Expr) bool { return u.TypeOf(e).Class >= semantics.Temporal }
+			if slices.ContainsFunc(operands, isStringOrTime) {
+				return false
+			}
+		}
+	}
+	if choosesString(u, e) || slices.ContainsFunc(operands, isInterval) {
+		return false
+	}
+	return slices.ContainsFunc(operands, func(operand parse.Expr) bool { return mayBeRoundedDouble(u, operand) })
+}
+
+// isDecimalOrTime reports whether e is known to be an integer, a DECIMAL, a date or a time.
+func isDecimalOrTime(u *semantics.Unit, e parse.Expr) bool {
+	u, e = resultOf(u, e)
+	class := u.TypeOf(e).Class
+	return class == semantics.Exact || class == semantics.Quotient || class == semantics.Temporal
+}
+
+// isDocument reports whether e is known to be a JSON value.
+func isDocument(u *semantics.Unit, e parse.Expr) bool {
+	u, e = resultOf(u, e)
+	switch x := e.(type) {
+	case *parse.ColumnRef:
+		return hasKind(u.ColumnOf(x), value.KindJSON)
+	case *parse.Binary:
+		return x.Op == "->"
+	case *parse.FuncCall:
+		switch x.Name {
+		case "JSON_ARRAY", "JSON_OBJECT", "JSON_SET", "JSON_INSERT", "JSON_REPLACE", "JSON_REMOVE",
+			"JSON_ARRAY_APPEND", "JSON_ARRAY_INSERT", "JSON_MERGE", "JSON_MERGE_PATCH", "JSON_MERGE_PRESERVE",
+			"JSON_EXTRACT", "JSON_KEYS", "JSON_SEARCH", "JSON_ARRAYAGG", "JSON_OBJECTAGG", "ST_ASGEOJSON":
+			return true
+		case "CAST", "CONVERT":
+			return x.CastType == "JSON"
+		}
+	}
+	// Beside any other type but NULL, a document becomes its text.
+	found := false
+	for _, result := range returnedOperands(e) {
+		if literal, ok := result.(*parse.Literal); ok && literal.Kind == parse.LitNull {
+			continue
+		}
+		if !isDocument(u, result) {
+			return false
+		}
+		found = true
+	}
+	return found
+}
