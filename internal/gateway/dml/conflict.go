@@ -522,6 +522,10 @@ func (ins *inserter) appendPartValue(
 	isMember := typ.Kind == value.KindEnum || typ.Kind == value.KindSet
 	needsInstant := typ.Base == "timestamp" && v != nil && mayBeAmbiguous
 	isRounded := part.IsComputed && typ.Kind == value.KindDouble && typ.Length > 0
+	if err := checkConstant(part.Use, v, typ, true); err != nil {
+		return nil, err
+	}
+	isStoredNull := v == nil && part.Use.Role == plan.RoleStored
 	switch {
 	// In flags | VALUES(flags), a SET stands for its bits. Its literal is that number.
 	case isMember && part.AsNumber:
@@ -530,7 +534,9 @@ func (ins *inserter) appendPartValue(
 		return nil, errcode.New(errcode.Unsupported,
 			"an ENUM or SET of the new row in this expression of ON DUPLICATE KEY UPDATE",
 			"write CONCAT(value) for its text, or value + 0 for its number")
-	case (part.NeedsColumn || isRounded) && v != nil:
+	case isStoredNull:
+		return append(dst, "NULL"...), nil
+	case part.NeedsColumn, isRounded && v != nil:
 		return nil, errcode.New(errcode.Unsupported,
 			"a new value whose digits, format or collation matter in this expression of ON DUPLICATE KEY UPDATE",
 			"use separate INSERT and UPDATE statements")

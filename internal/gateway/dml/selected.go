@@ -2,6 +2,7 @@ package dml
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -17,8 +18,25 @@ import (
 // The type matters because the literal can be an operand, as in SET a = a + other.b.
 func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]byte) ([]byte, error) {
 	text := row[v.At]
+	source := cmp.Or(v.Use.Column, v.Type, resultType(&cols[v.At]))
 	if text == nil && !v.IsOperand {
-		return []byte("NULL"), nil
+		if v.Use.Role == plan.RoleStored || v.Use.Role == plan.RoleReturned {
+			return []byte("NULL"), nil
+		}
+		weak := *source // like the constants of the other rows, it adopts a collation
+		weak.Collation = ""
+		return exact.AppendOperand(nil, nil, &weak)
+	}
+	hasAllDigits := v.Type != nil || v.Double != 0 || v.Precise != 0
+	if source.Kind == value.KindFloat && !hasAllDigits && v.Use.Role != plan.RoleReturned {
+		return nil, errNoConstant("using the FLOAT that this expression computes")
+	}
+	checked := text
+	if v.Double != 0 && source.Kind == value.KindFloat { // its text is rounded
+		checked = row[v.Double]
+	}
+	if err := checkConstant(v.Use, checked, source, v.Type != nil); err != nil {
+		return nil, err
 	}
 	if v.Instant != 0 && row[v.Instant] != nil {
 		return r.appendInstant(nil, row[v.Instant])
@@ -76,6 +94,21 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 	}
 	literal, err := exact.AppendLiteral(nil, text, typ)
 	return fmt.Appendf(nil, format, literal), err
+}
+
+// resultType returns what the protocol tells about the type of a column of a result.
+func resultType(c *wire.Column) *catalog.Type {
+	if exec.IsUUIDOrAddress(c) {
+		return &catalog.Type{}
+	}
+	t := &catalog.Type{Kind: exec.TypeOf(c).Kind()}
+	switch t.Kind {
+	case value.KindDecimal:
+		t.Scale = int(c.Decimals)
+	case value.KindDateTime, value.KindTime: // a greater number means that the decimals vary
+		t.Scale = min(int(c.Decimals), 6)
+	}
+	return t
 }
 
 // trimDecimal removes the zeros at the end of a precise value that go beyond the scale of the

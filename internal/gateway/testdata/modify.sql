@@ -120,10 +120,10 @@ UPDATE typed a, typed b SET a.f=b.e, a.d=b.f, a.m=b.day, a.u=b.b, a.s=b.f, a.l=b
 UPDATE typed a, typed b SET a.f=b.e, a.d=b.f, a.m=b.day, a.u=b.b, a.s=b.f, a.l=b.e, a.x=b.l, a.y=b.day WHERE a.k + b.k = 5
 # MySQL takes the year of a constant date, but not of a column.
 UPDATE typed a, typed b SET a.y=b.at WHERE a.k + b.k = 5
-UPDATE typed a, typed b SET a.y=b.t WHERE a.k + b.k = 5
+@refused UPDATE typed a, typed b SET a.y=b.t WHERE a.k + b.k = 5
 UPDATE IGNORE typed a, typed b SET a.y=b.day WHERE a.k + b.k = 5
 UPDATE typed a, typed b SET a.y=COALESCE(b.day) WHERE a.k + b.k = 5
-UPDATE typed a, typed b SET a.y=b.day + INTERVAL 1 YEAR WHERE a.k + b.k = 5
+@refused UPDATE typed a, typed b SET a.y=b.day + INTERVAL 1 YEAR WHERE a.k + b.k = 5
 UPDATE typed a, typed b SET a.d=COALESCE(b.f, 0), a.m=b.m/7, a.u=b.u-1, a.s=UPPER(b.s), a.x=CONCAT(b.x, 1), a.j=JSON_SET(b.j, '$.b', b.s), a.day=b.day + INTERVAL a.k DAY WHERE a.k + b.k = 5
 SET NAMES latin1
 UPDATE typed a, typed b SET a.s = CONCAT(b.s, b.l) WHERE a.k + b.k = 5

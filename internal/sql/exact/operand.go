@@ -1,6 +1,7 @@
 package exact
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -49,14 +50,33 @@ func AppendOperand(dst, v []byte, t *catalog.Type) ([]byte, error) {
 	return fmt.Appendf(dst, "(%s)", literal), err // so that a - -1 does not start a comment
 }
 
-// appendNull appends a NULL that gives an expression such as COALESCE the same digits as a column
-// of type t does.
+// appendNull appends a NULL that gives an expression such as COALESCE the same type as a column of
+// type t does.
 func appendNull(dst []byte, t *catalog.Type) []byte {
 	switch t.Kind {
+	case value.KindInt:
+		return append(dst, "CAST(NULL AS SIGNED)"...)
+	case value.KindUint, value.KindYear:
+		return append(dst, "CAST(NULL AS UNSIGNED)"...)
+	case value.KindBytes:
+		return append(dst, "CAST(NULL AS BINARY)"...)
+	case value.KindJSON:
+		return append(dst, "CAST(NULL AS JSON)"...)
+	case value.KindString, value.KindEnum, value.KindSet:
+		// Unlike a CAST, this is as weak as a literal if t has no collation.
+		null := fmt.Sprintf("IF(0, _%s x'', NULL)", cmp.Or(t.Charset, "utf8mb4"))
+		if t.Collation == "" {
+			return append(dst, null...)
+		}
+		return fmt.Appendf(dst, "(%s COLLATE `%s`)", null, t.Collation)
 	case value.KindDecimal:
 		return fmt.Appendf(dst, "CAST(NULL AS DECIMAL(%d, %d))", max(t.Length, t.Scale, 1), t.Scale)
-	case value.KindFloat, value.KindDouble, value.KindDate:
-		return fmt.Appendf(dst, "CAST(NULL AS %s)", t.Base)
+	case value.KindFloat:
+		return append(dst, "CAST(NULL AS FLOAT)"...)
+	case value.KindDouble:
+		return append(dst, "CAST(NULL AS DOUBLE)"...)
+	case value.KindDate:
+		return append(dst, "CAST(NULL AS DATE)"...)
 	case value.KindDateTime:
 		return fmt.Appendf(dst, "CAST(NULL AS DATETIME(%d))", t.Scale)
 	case value.KindTime:

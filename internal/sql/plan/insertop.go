@@ -138,4 +138,5 @@ type UpsertPart struct {
 	// StoredAsYear is true if MySQL assigns Text to a YEAR column. It converts a column that has a
 	// date or time as a number, unlike a constant.
 	StoredAsYear bool
+	Use          ValueUse
 }

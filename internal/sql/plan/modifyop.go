@@ -92,6 +92,38 @@ type SelectedValue struct {
 	IsDocument bool
 	// AsNumber is true if the context is numeric, so that a BIT is not its bytes.
 	AsNumber bool
+	Use      ValueUse
+}
+
+// Role is what an assignment does with a value that a constant replaces.
+type Role uint8
+
+// Roles.
+const (
+	RoleReturned Role = iota // nothing is stored, or the value comes from no table
+	RoleStored               // it is the whole value of the column
+	RoleChosen               // it may become that value, as in COALESCE
+	RoleNumber               // it is read as a number or a condition
+	RoleOperand              // it is any other operand
+	RoleEmbedded             // it becomes a part of a JSON document
+)
+
+// ValueUse is the context of a value that a constant replaces. From it and from the value's type,
+// the executor decides whether the constant is known to have the same effect.
+type ValueUse struct {
+	Role   Role
+	Target *catalog.Type // of the assigned column; nil if there is none or it is unknown
+	Column *catalog.Type // of the value, if it is a plain column
+	// IsMySQLCopy is true if MySQL assigns one column to another, for which it has rules of its own.
+	IsMySQLCopy bool
+	// IsPlain is true if the value is that of a column or a literal, and no function computes it.
+	IsPlain bool
+	// ShowsFraction is true if the value is known to be stored in a string with the decimals that
+	// Select returns.
+	ShowsFraction bool
+	// MayBeParsed is true within a function that may take the format of its result from a constant
+	// string. FROM_UNIXTIME('1') has no decimals, but that of a column has six.
+	MayBeParsed bool
 }
 
 // Inputs implements Op.

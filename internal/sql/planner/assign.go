@@ -182,7 +182,7 @@ func (p *assignmentPlanner) shardExpr(e parse.Expr, column *semantics.Column) *p
 	if column != nil {
 		target = column.Type
 	}
-	uses := p.operandUses(e, target, p.isNumber)
+	uses := p.operandUses(e, target, p.isNumber, p.columnType)
 	p.b.walk(e, func(n parse.Node) bool {
 		place := p.placementOf(n)
 		selectWhole := place.needsSelect && !place.needsShard
@@ -250,9 +250,6 @@ func (p *assignmentPlanner) selectAssigned(e parse.Expr, column *semantics.Colum
 	if column == nil {
 		return p.selectValue(e, valueNeeds{precise: isFloat(p.ColumnOf(e))})
 	}
-	if source := p.columnType(e); source != nil && p.copiesDifferently(source, column.Type) {
-		p.refuse("copying another table's " + source.Base + " to a " + column.Type.Base + " column without CAST")
-	}
 	unit, result := resultOf(p.Unit, e)
 	usedAsNumber, padded := storesNumbers(column.Type), false
 	// A server stores the label of an ENUM or SET that IF returns, but would multiply its number.
@@ -274,6 +271,7 @@ func (p *assignmentPlanner) selectAssigned(e parse.Expr, column *semantics.Colum
 	needs := valueNeeds{
 		precise: padded || hidesDigits, padded: padded, double: true,
 		number: storesNumbers(column.Type), instant: p.mayCopyInstant(e, column),
+		use: p.valueUse(e, operandUse{}, e, p.columnType(e), column.Type),
 	}
 	return p.asAssigned(p.selectValue(e, needs), e, column.Type)
 }
@@ -291,17 +289,22 @@ func (p *assignmentPlanner) selectOperand(
 			p.refuse("this use of another table's ENUM or SET beside a column that the same SET assigns")
 		}
 	}
+	var target *catalog.Type
+	if column != nil {
+		target = column.Type
+	}
+	context := p.valueUse(e, use, assigned, p.columnType(e), target)
 	isColumn := named != nil && named.Type != nil
 	switch {
 	case isMember(named) && usedAsNumber:
 	case isColumn && p.needsColumn(named.Type, use, p.columnType), !isColumn && !p.hasConstant(e, use):
 		p.refuse("an expression that depends on the format or collation of another table's value")
 	case isColumn && !usedAsNumber && keepsTypeAsOperand(named.Type, use):
-		return p.selectColumn(e, named.Type)
+		return p.selectColumn(e, named.Type, context)
 	}
 	selected := p.selectValue(e, valueNeeds{
 		precise: usedAsNumber && p.hidesDigits(e), double: usedAsNumber, number: usedAsNumber,
-		instant: p.mayCopyInstant(e, column),
+		instant: p.mayCopyInstant(e, column), use: context,
 	})
 	if use.kind == anyUse && isPredicate(e) { // JSON functions tell TRUE from 1
 		return plan.Wrap("(", selected, " <> 0)")
@@ -337,7 +340,7 @@ func isMaterialized(query *semantics.Query) bool {
 // plain literal would lack its collation or would print other digits. A plain NULL has no digits.
 func keepsTypeAsOperand(t *catalog.Type, use operandUse) bool {
 	switch t.Kind {
-	case value.KindFloat, value.KindDouble, value.KindDecimal, value.KindBytes:
+	case value.KindFloat, value.KindDouble, value.KindDecimal, value.KindBytes, value.KindNull:
 		return true
 	case value.KindDate, value.KindDateTime, value.KindTime:
 		return t.Base != "timestamp" // it may need SelectedValue.Instant
@@ -370,7 +373,7 @@ func (p *assignmentPlanner) isSearchedSet(e, assigned parse.Expr) (found bool) {
 // hasConstant reports whether a constant can stand for e, which is no plain column, in its context.
 func (p *assignmentPlanner) hasConstant(e parse.Expr, use operandUse) bool {
 	unit, result := resultOf(p.Unit, e)
-	if use.setsScale {
+	if use.setsScale || use.isConverted {
 		return false
 	}
 	if isPredicate(result) {
@@ -384,15 +387,15 @@ func (p *assignmentPlanner) hasConstant(e parse.Expr, use operandUse) bool {
 	if use.kind == copiedUse && unit.TypeOf(result).Class == semantics.Text {
 		return true
 	}
-	isPlain := true
+	hasNoFormat := true
 	parse.Walk(result, func(n parse.Node) bool {
 		if ref, ok := n.(*parse.ColumnRef); ok {
 			inner, source := resultOf(unit, ref)
-			isPlain = isPlain && hasPlainText(inner, source, use)
+			hasNoFormat = hasNoFormat && hasPlainText(inner, source, use)
 		}
-		return isPlain
+		return hasNoFormat
 	})
-	return isPlain && !isInexact(unit, result)
+	return hasNoFormat && !isInexact(unit, result)
 }
 
 // hasPlainText reports whether a literal with the text of e has all that matters for the use.
@@ -557,7 +560,10 @@ func (p *assignmentPlanner) mayCopyInstant(e parse.Expr, column *semantics.Colum
 }
 
 // valueNeeds says which fields of a plan.SelectedValue its context needs.
-type valueNeeds struct{ precise, padded, double, number, instant bool }
+type valueNeeds struct {
+	precise, padded, double, number, instant bool
+	use                                      plan.ValueUse
+}
 
 // selectValue adds e to Select and returns its placeholder.
 func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Text {
@@ -576,13 +582,16 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Te
 		return true
 	})
 
+	if needs.use.Role != plan.RoleReturned && p.mayBeAltered(e) {
+		p.refuse("a string function of a subquery's FLOAT, or JSON_UNQUOTE of a binary string")
+	}
 	text := plan.Wrap("(", p.ed.compile(e.Range()), ")")
 	class := p.TypeOf(e).Class
 	var declared *catalog.Type // if e is a plain column
 	if c := p.ColumnOf(e); c != nil {
 		declared = c.Type
 	}
-	selected := plan.SelectedValue{At: len(p.items), Padded: needs.padded, AsNumber: needs.number}
+	selected := plan.SelectedValue{At: len(p.items), Padded: needs.padded, AsNumber: needs.number, Use: needs.use}
 	isRepeatable := p.EffectOf(p.Unit, e) != logical.Serial // a further item evaluates e again
 	// Unlike MySQL, MariaDB also rounds a DOUBLE in a temporary table.
 	isRoundedDouble := p.b.env.Mode.MariaDB && p.isRounded(e)
@@ -627,9 +636,29 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Te
 	return plan.TableText(len(p.out.Values) - 1)
 }
 
+// mayBeAltered reports whether e may be a string that does not fit its own type, so that the
+// derived table of modifier.query would change it. A server underestimates the length of a
+// subquery's FLOAT, and lets a JSON function return bytes that are no characters.
+func (p *assignmentPlanner) mayBeAltered(e parse.Expr) (found bool) {
+	isBinary := func(c *semantics.Column) bool { return hasKind(c, value.KindBytes) }
+	mayBeString := !p.TypeOf(e).Numeric() && !mayBeRoundedDouble(p.Unit, e)
+	p.Walk(e, func(u *semantics.Unit, n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.Subquery:
+			found = found || mayBeString && mayReturn(u, x, isFloat)
+		case *parse.FuncCall:
+			if x.Name == "JSON_UNQUOTE" && len(x.Args) == 1 {
+				found = found || mayReturn(u, x.Args[0], isBinary)
+			}
+		}
+		return !found
+	})
+	return found
+}
+
 // selectColumn adds a column to Select, and returns the placeholder for an operand of its type.
-func (p *assignmentPlanner) selectColumn(e parse.Expr, t *catalog.Type) *plan.Text {
-	p.out.Values = append(p.out.Values, plan.SelectedValue{At: len(p.items), Type: t, IsOperand: true})
+func (p *assignmentPlanner) selectColumn(e parse.Expr, t *catalog.Type, use plan.ValueUse) *plan.Text {
+	p.out.Values = append(p.out.Values, plan.SelectedValue{At: len(p.items), Type: t, IsOperand: true, Use: use})
 	p.items = append(p.items, transferText(p.ed.compile(e.Range()), t))
 	return plan.TableText(len(p.out.Values) - 1)
 }

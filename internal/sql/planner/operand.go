@@ -8,6 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -34,17 +36,24 @@ type operandUse struct {
 	// setsScale is true within the second argument of ROUND or TRUNCATE, if the format of the
 	// result matters. A constant there decides the number of decimals, but a column does not.
 	setsScale bool
-	// isEmbedded is true if MariaDB puts the operand into a JSON document. It quotes a constant,
+	// isEmbedded is true if the operand is put into a JSON document. MariaDB quotes a constant,
 	// but not a JSON column.
 	isEmbedded bool
+	// mayBeParsed is as in plan.ValueUse.
+	mayBeParsed bool
+	// isConverted is true if the operand is compared with another kind of type. A server converts a
+	// constant to the type of a date, time or YEAR column, but does not convert a column.
+	isConverted bool
 }
 
 func (u operandUse) takesNumber() bool { return u.kind == numberUse || u.kind == comparedUse }
 
 // operandUses returns the context of each node of an assigned value. target is the type of the
 // assigned column, and may be nil. isNumber reports whether an expression is known to be a number.
+// typeOf is as for needsColumn.
 func (a *analysis) operandUses(
-	assigned parse.Expr, target *catalog.Type, isNumber func(parse.Expr) bool,
+	assigned parse.Expr, target *catalog.Type,
+	isNumber func(parse.Expr) bool, typeOf func(parse.Node) *catalog.Type,
 ) map[parse.Node]operandUse {
 	uses := map[parse.Node]operandUse{assigned: {kind: copiedUse}}
 	if target != nil && storesNumbers(target) {
@@ -58,15 +67,21 @@ func (a *analysis) operandUses(
 	// The walk visits an expression before its operands.
 	a.b.walk(assigned, func(n parse.Node) bool {
 		own := uses[n]
+		other := operandUse{
+			within: cmp.Or(own.within, n), setsScale: own.setsScale, mayBeParsed: own.mayBeParsed || a.mayParse(n),
+		}
 		parse.Walk(n, func(operand parse.Node) bool {
 			if operand != n {
-				uses[operand] = operandUse{within: cmp.Or(own.within, n), setsScale: own.setsScale}
+				uses[operand] = other
 			}
 			return operand == n
 		})
 		mark(operandUse{kind: numberUse}, conditionsOf(n)...)
 		if compared := comparedOperands(n); slices.ContainsFunc(compared, isNumber) {
 			mark(operandUse{kind: comparedUse}, compared...)
+		}
+		if compared := matchedOperands(n); mixesTimeAndNumber(compared, isNumber, typeOf) || own.isConverted {
+			mark(operandUse{within: n, isConverted: true}, slices.Concat(compared, chosenOperands(n))...)
 		}
 		if x, ok := n.(*parse.Collate); ok { // it replaces the operand's own collation
 			mark(operandUse{kind: copiedUse}, x.Expr)
@@ -78,9 +93,7 @@ func (a *analysis) operandUses(
 		if own.isEmbedded {
 			mark(own, chosenOperands(n)...)
 		}
-		if a.b.env.Mode.MariaDB {
-			mark(operandUse{within: cmp.Or(own.within, n), isEmbedded: true}, embeddedOperands(n)...)
-		}
+		mark(operandUse{within: other.within, isEmbedded: true}, embeddedOperands(n)...)
 		if decimals := variableDecimals(n); decimals != nil && !own.takesNumber() {
 			mark(operandUse{within: n, setsScale: true}, decimals)
 		}
@@ -95,6 +108,97 @@ func (a *analysis) operandUses(
 	return uses
 }
 
+// matchedOperands returns the operands that a comparison, BETWEEN or IN compares with each other.
+func matchedOperands(n parse.Node) (operands []parse.Expr) {
+	switch n.(type) {
+	case *parse.Between, *parse.InExpr:
+		parse.Walk(n, func(operand parse.Node) bool {
+			if e, ok := operand.(parse.Expr); ok && operand != n {
+				operands = append(operands, e)
+			}
+			return operand == n
+		})
+		return operands
+	}
+	return comparedOperands(n)
+}
+
+// mixesTimeAndNumber reports whether operands has both a date, time or YEAR column and a number
+// that a server would convert to that type.
+func mixesTimeAndNumber(
+	operands []parse.Expr, isNumber func(parse.Expr) bool, typeOf func(parse.Node) *catalog.Type,
+) bool {
+	var hasTime, hasYear, hasNumber, mayBeShortYear bool
+	for _, e := range operands {
+		switch t := typeOf(semantics.Unparen(e)); {
+		case semantics.Classify(t).Class == semantics.Temporal:
+			hasTime = true
+		case t != nil && t.Kind == value.KindYear:
+			hasYear = true
+		case isNumber(e):
+			literal, ok := e.(*parse.Literal)
+			isFullYear := ok && literal.Kind == parse.LitInt && literal.End-literal.Start == len("2000")
+			hasNumber, mayBeShortYear = true, mayBeShortYear || !isFullYear
+		}
+	}
+	if hasTime {
+		return hasNumber || hasYear
+	}
+	return hasYear && mayBeShortYear
+}
+
+// mayParse reports whether n may derive the type of its result from the text of a constant operand.
+func (a *analysis) mayParse(n parse.Node) bool {
+	call, ok := n.(*parse.FuncCall)
+	if !ok {
+		_, isAmount := n.(*parse.Interval)
+		return isAmount || slices.ContainsFunc(arithmeticOperands(n, a.isNumber), isInterval)
+	}
+	switch call.Name {
+	case "CAST", "CONVERT", "GREATEST", "LEAST", "NULLIF", "VALUES", "VALUE", "REPLACE", "INSERT", "REVERSE", "REPEAT",
+		"LPAD", "RPAD", "LTRIM", "RTRIM", "LCASE", "UCASE", "MID", "SUBSTRING_INDEX", "LOCATE", "INSTR", "STRCMP",
+		"ELT", "QUOTE", "MD5", "SHA1", "SHA2", "UNHEX", "TO_BASE64", "FROM_BASE64", "REGEXP_REPLACE", "REGEXP_SUBSTR",
+		"COLLATION", "CHARSET":
+		return false
+	}
+	hasOwnType := a.TypeOf(call).Class != semantics.Unknown || props.IsStored(call, a.b.env.Mode)
+	operands := slices.Concat(chosenOperands(n), arithmeticOperands(n, a.isNumber))
+	return !hasOwnType && len(operands) == 0 && !strings.HasPrefix(call.Name, "JSON_")
+}
+
+// valueUse describes the context of n, which is a part of the value for a column of type target.
+// column is the type of n if that is a column. Both types may be nil.
+func (a *analysis) valueUse(
+	n parse.Node, use operandUse, assigned parse.Expr, column, target *catalog.Type,
+) plan.ValueUse {
+	out := plan.ValueUse{
+		Role: plan.RoleOperand, Target: target, Column: column, MayBeParsed: use.mayBeParsed,
+		IsPlain: column != nil, ShowsFraction: column != nil,
+	}
+	if e, ok := n.(parse.Expr); ok && column == nil {
+		out.IsPlain, out.ShowsFraction = isPlain(a.Unit, e), showsFraction(a.Unit, e)
+	}
+	switch {
+	case n == parse.Node(semantics.Unparen(assigned)):
+		out.Role, out.IsMySQLCopy = plan.RoleStored, column != nil && !a.b.env.Mode.MariaDB
+	case use.isEmbedded:
+		out.Role = plan.RoleEmbedded
+	case a.mayChoose(assigned, n):
+		out.Role = plan.RoleChosen
+	case use.takesNumber():
+		out.Role = plan.RoleNumber
+	}
+	return out
+}
+
+// mayChoose reports whether e may return the value of its part n.
+func (a *analysis) mayChoose(e parse.Expr, n parse.Node) bool {
+	operands := chosenOperands(e)
+	a.Meter.Scan(len(operands))
+	return parse.Node(e) == n ||
+		slices.ContainsFunc(operands, func(operand parse.Expr) bool { return a.mayChoose(operand, n) })
+}
+
 func isConcatenation(call *parse.FuncCall) bool {
 	return call.Name == "CONCAT" || call.Name == "CONCAT_WS"
 }
@@ -107,6 +211,10 @@ func embeddedOperands(n parse.Node) []parse.Expr {
 			return call.Args
 		case "JSON_SET", "JSON_INSERT", "JSON_REPLACE", "JSON_ARRAY_APPEND", "JSON_ARRAY_INSERT":
 			return call.Args[min(1, len(call.Args)):]
+		case "CAST", "CONVERT":
+			if call.CastType == "JSON" {
+				return call.Args
+			}
 		}
 	}
 	return nil
@@ -227,10 +335,12 @@ func (a *analysis) isNumber(e parse.Expr) bool {
 // column, and otherwise nil.
 func (a *analysis) needsColumn(t *catalog.Type, use operandUse, typeOf func(parse.Node) *catalog.Type) bool {
 	hasFixedScale := t.Length > 0 && (t.Kind == value.KindFloat || t.Kind == value.KindDouble)
-	mayBeMariaDBJSON := t.Base == "longtext" && t.Collation == "utf8mb4_bin"
+	mayBeMariaDBJSON := a.b.env.Mode.MariaDB && t.Base == "longtext" && t.Collation == "utf8mb4_bin"
 	switch {
-	case use.setsScale, use.isEmbedded && mayBeMariaDBJSON:
+	case use.setsScale, use.isConverted, use.isEmbedded && mayBeMariaDBJSON:
 		return true
+	case t.Kind == value.KindYear: // a function of a date or time reads it unlike a number
+		return use.kind == anyUse
 	case use.kind == comparedUse:
 		// A server compares FLOAT(M,D) only up to its last decimal.
 		return hasFixedScale && t.Kind == value.KindFloat
@@ -251,32 +361,6 @@ func (a *analysis) needsColumn(t *catalog.Type, use operandUse, typeOf func(pars
 		return !meetsOtherCollation
 	})
 	return meetsOtherCollation
-}
-
-// copiesDifferently reports whether a server stores another value in a column of type target, which
-// may be nil, if a constant replaces a column of type source. It has rules of its own for copying
-// one column to another.
-func (a *analysis) copiesDifferently(source, target *catalog.Type) bool {
-	if target == nil {
-		return false
-	}
-	isLong := strings.HasSuffix(target.Base, "text") || strings.HasSuffix(target.Base, "blob")
-	isMySQL := !a.b.env.Mode.MariaDB
-	switch source.Kind {
-	case value.KindFloat, value.KindYear: // a TEXT gets 1.1, but a VARCHAR 1.100000023841858
-		return isLong
-	case value.KindNull: // MariaDB copies the bytes of a UUID or an address
-		return target.Kind == value.KindBytes
-	case value.KindJSON:
-		return target.Kind == value.KindYear || semantics.Classify(target).Class == semantics.Temporal
-	case value.KindDate: // MySQL appends a time of day
-		isInteger := target.Kind == value.KindInt || target.Kind == value.KindUint
-		return isMySQL && (isInteger || target.Kind == value.KindBit)
-	case value.KindDateTime, value.KindTime:
-		return isMySQL && target.Kind == value.KindBit
-	}
-	hasFormat := source.Zerofill || source.Kind == value.KindDouble && source.Length > 0
-	return isLong && hasFormat
 }
 
 // columnType returns the type of a node that is a column of a known type, and otherwise nil.

@@ -29,6 +29,53 @@ func mayReturn(u *semantics.Unit, e parse.Expr, matches func(*semantics.Column) 
 		slices.ContainsFunc(returnedOperands(e), func(result parse.Expr) bool { return mayReturn(u, result, matches) })
 }
 
+// alwaysReturns reports whether all expressions whose result e may return match.
+func alwaysReturns(u *semantics.Unit, e parse.Expr, matches func(*semantics.Unit, parse.Expr) bool) bool {
+	u, e = resultOf(u, e)
+	operands := returnedOperands(e)
+	if len(operands) == 0 {
+		return matches(u, e)
+	}
+	return !slices.ContainsFunc(operands, func(result parse.Expr) bool { return !alwaysReturns(u, result, matches) })
+}
+
+// isGiven reports whether e is a value that the statement does not compute.
+func isGiven(_ *semantics.Unit, e parse.Expr) bool {
+	switch e.(type) {
+	case *parse.ColumnRef, *parse.Literal, *parse.Param, *parse.Variable:
+		return true
+	}
+	return false
+}
+
+// isPlain reports whether e is a subquery or a choice that only passes on given values. These are
+// the forms that asAssigned imitates.
+func isPlain(u *semantics.Unit, e parse.Expr) bool {
+	switch x := e.(type) {
+	case *parse.Subquery, *parse.CaseExpr:
+		return alwaysReturns(u, e, isGiven)
+	case *parse.FuncCall:
+		return len(chosenOperands(x)) > 0 && alwaysReturns(u, e, isGiven)
+	}
+	return false
+}
+
+// showsFraction reports whether a string column is known to get the decimals that Select returns
+// for e. Some functions, such as UNIX_TIMESTAMP, store more or fewer than their type has.
+func showsFraction(u *semantics.Unit, e parse.Expr) bool {
+	u, e = resultOf(u, e)
+	if call, ok := e.(*parse.FuncCall); ok {
+		switch call.Name {
+		case "CAST", "CONVERT", "ROUND", "TRUNCATE", "NOW", "SYSDATE", "CURRENT_TIMESTAMP", "UTC_TIMESTAMP":
+			return true
+		}
+	}
+	// computesFraction has dealt with the numbers whose type is known.
+	return alwaysReturns(u, e, func(u *semantics.Unit, e parse.Expr) bool {
+		return isGiven(u, e) || u.TypeOf(e).Numeric()
+	})
+}
+
 // choosesString reports whether n chooses between operands of which one is known to be a string,
 // a date or a time.
 func choosesString(u *semantics.Unit, n parse.Node) bool {

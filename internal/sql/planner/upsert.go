@@ -38,7 +38,7 @@ func (ins *insertPlanner) planUpsert() (err error) {
 			target = &c.Type
 			numbers[semantics.Unparen(set.Value)] = storesNumbers(target)
 		}
-		uses := ins.operandUses(set.Value, target, ins.isNumber)
+		uses := ins.operandUses(set.Value, target, ins.isNumber, ins.columnType)
 		ins.b.walk(set.Value, func(n parse.Node) bool {
 			part := plan.UpsertPart{Inserted: ins.insertedColumn(n), Source: -1, AsNumber: numbers[n], AsText: texts[n]}
 			if c := ins.assignedColumn(set); c != nil && n == parse.Node(semantics.Unparen(set.Value)) {
@@ -50,11 +50,12 @@ func (ins *insertPlanner) planUpsert() (err error) {
 			}
 			if part.Inserted >= 0 || part.Source >= 0 {
 				if t := ins.columnType(n); t != nil {
-					isCopied := n == parse.Node(semantics.Unparen(set.Value)) && ins.copiesDifferently(t, target)
 					convertsOthers := uses[n].kind == copiedUse && ins.imposesCharset(t, uses)
-					part.NeedsColumn = isCopied || convertsOthers || ins.needsColumn(t, uses[n], ins.columnType)
+					part.NeedsColumn = convertsOthers || ins.needsColumn(t, uses[n], ins.columnType)
 				}
 				part.NeedsColumn = part.NeedsColumn || uses[n].setsScale
+				part.Use = ins.valueUse(n, uses[n], set.Value, ins.columnType(n), target)
+				part.Use.ShowsFraction = part.Use.Column != nil // a derived table may compute it
 				if part.Source >= 0 {
 					ins.checkComputed(n, &part)
 				}

@@ -1,0 +1,207 @@
+package dml
+
+import (
+	"bytes"
+	"math"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// A value from another shard reaches an assignment as a constant, which a server does not always
+// convert as it would the original. This file lists the combinations of type, use and target in
+// which both flavors are known to treat the two alike. Any other is refused. The decision is made
+// for each value, because only a server knows the type of every expression.
+
+// family is a set of types that behave alike in a conversion.
+type family uint16
+
+const (
+	integers family = 1 << iota
+	decimals
+	floats
+	doubles
+	bits
+	years
+	dates // DATE, DATETIME and TIMESTAMP
+	times
+	shortTexts // CHAR and VARCHAR
+	longTexts
+	shortBytes // BINARY and VARBINARY
+	longBytes
+	members // ENUM and SET
+	documents
+	spatials  // also VECTOR
+	addresses // MariaDB's UUID, INET4 and INET6
+
+	numbers      = integers | decimals | floats | doubles
+	temporals    = dates | times
+	texts        = shortTexts | longTexts
+	binaries     = shortBytes | longBytes
+	shortStrings = shortTexts | shortBytes
+	anyStrings   = texts | binaries
+	anyFamily    = ^family(0)
+)
+
+// storable has the families of the columns in which a value of each family can be stored.
+var storable = map[family]family{
+	integers: anyFamily,
+	decimals: numbers | anyStrings | temporals | bits | years,
+	// A TEXT gets 1.1 from a FLOAT column, but a VARCHAR gets 1.100000023841858.
+	floats:     numbers | shortStrings,
+	doubles:    numbers | anyStrings | temporals,
+	bits:       numbers | bits,
+	years:      numbers | shortStrings | years,
+	dates:      numbers | anyStrings | temporals | years,
+	times:      numbers | anyStrings | temporals,
+	shortTexts: anyFamily,
+	longTexts:  anyFamily,
+	shortBytes: anyFamily &^ members,
+	longBytes:  anyFamily &^ members,
+	members:    numbers | anyStrings | members | bits | years,
+	documents:  numbers | anyStrings | documents,
+	spatials:   binaries | spatials,
+	addresses:  texts | addresses,
+}
+
+// embeddable has the families whose constants have the same type in a JSON document. That of a
+// binary string would show whether it was a BINARY, VARBINARY or BLOB.
+const embeddable = numbers | temporals | texts | members | years | documents
+
+var familyOfKind = map[value.Kind]family{
+	value.KindInt: integers, value.KindUint: integers, value.KindDecimal: decimals, value.KindFloat: floats,
+	value.KindDouble: doubles, value.KindBit: bits, value.KindYear: years, value.KindDate: dates,
+	value.KindDateTime: dates, value.KindTime: times, value.KindString: shortTexts, value.KindBytes: shortBytes,
+	value.KindEnum: members, value.KindSet: members, value.KindJSON: documents, value.KindGeometry: spatials,
+	value.KindVector: spatials, value.KindNull: addresses,
+}
+
+// familyOf returns the family of t, or none if t is nil.
+func familyOf(t *catalog.Type) family {
+	switch {
+	case t == nil:
+		return 0
+	case strings.HasSuffix(t.Base, "text"):
+		return longTexts
+	case strings.HasSuffix(t.Base, "blob"):
+		return longBytes
+	}
+	return familyOfKind[t.Kind]
+}
+
+func (f family) in(set family) bool { return f&set != 0 }
+
+// checkConstant returns an error unless the constant for v, a value of type source, is known to
+// have the effect of the original. isEncoded is true if v is a result of exact.Select.
+func checkConstant(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded bool) error {
+	if use.Role == plan.RoleReturned {
+		return nil
+	}
+	from, to := familyOf(source), familyOf(use.Target)
+	reachesColumn := use.Role == plan.RoleStored || use.Role == plan.RoleChosen
+	mayBePrinted := to.in(anyStrings|members) && use.Role != plan.RoleNumber
+	hidesFraction := from.in(decimals|temporals) && source.Scale > 0 && !use.ShowsFraction
+	var what string
+	switch {
+	case mayBePrinted && use.MayBeParsed && from.in(anyStrings|members|documents):
+		what = "storing as text the result of this function of a string"
+	case v == nil && use.MayBeParsed && from.in(floats|doubles): // UNIX_TIMESTAMP would return 0
+		what = "this function of a floating-point NULL"
+	case v == nil:
+		return nil
+	case reachesColumn && to != 0 && !isStorable(use, source):
+		what = "storing a value of this type in a column of type " + use.Target.Base
+	case use.Role == plan.RoleEmbedded && !from.in(embeddable):
+		what = "putting a value of this type into a JSON document"
+	case mayBePrinted && hidesFraction:
+		what = "storing as text a fraction that this function computes"
+	default:
+		what = specialValue(use, v, source, isEncoded)
+	}
+	if what == "" {
+		return nil
+	}
+	return errNoConstant(what)
+}
+
+func errNoConstant(what string) error {
+	return errcode.New(errcode.Unsupported, "across shards, "+what,
+		"convert the value with CAST in the query that reads it, or split the statement")
+}
+
+// isStorable reports whether the ordinary values of type source can be stored in use.Target.
+func isStorable(use plan.ValueUse, source *catalog.Type) bool {
+	from, to := familyOf(source), familyOf(use.Target)
+	hasFormat := source.Zerofill || from == doubles && source.Length > 0
+	switch {
+	case !to.in(storable[from]):
+		return false
+	case hasFormat: // only a TEXT or BLOB would get it
+		return !to.in(longTexts | longBytes)
+	case use.IsMySQLCopy && source.Kind == value.KindDate: // MySQL would append a time of day
+		return to != integers
+	case from.in(temporals) && !to.in(from|anyStrings):
+		// Each function has its own way to convert its result to another kind of type.
+		return use.IsPlain
+	}
+	return true
+}
+
+// specialValue describes a value whose constant differs from it in this use, although those of its
+// type usually do not. It returns "" for any other value.
+func specialValue(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded bool) string {
+	from, to := familyOf(source), familyOf(use.Target)
+	if !from.in(dates | years | floats | doubles) {
+		return ""
+	}
+	v, err := exact.Scalar(v)
+	if err != nil { // it has no constant at all, which the caller finds out
+		return ""
+	}
+	isZero := len(bytes.Trim(v, "0.")) == 0
+	switch from {
+	case dates:
+		// Only a string can hold such a date in every SQL mode, and it compares as a string.
+		isInvalid := !exact.Comparable(v, source)
+		if isEncoded && source.Base == "timestamp" {
+			isInvalid = isZero
+		}
+		isPassedOn := use.IsPlain && (use.Role == plan.RoleStored || use.Role == plan.RoleChosen)
+		if isInvalid && !(isPassedOn && to.in(dates|anyStrings)) {
+			return "converting or computing with a zero or invalid date"
+		}
+	case years:
+		readsNumber := use.Role == plan.RoleNumber || use.Role == plan.RoleStored && !to.in(anyStrings)
+		if isZero && !readsNumber {
+			return "using the YEAR 0000 as text"
+		}
+	default:
+		// Between columns of one size, MySQL copies the bits, and neither rounds nor checks them.
+		if use.IsMySQLCopy && from == to && !fits(v, source, use.Target) {
+			return "copying a number that does not fit a column of type " + use.Target.SQL
+		}
+	}
+	return ""
+}
+
+// fits reports whether a FLOAT or DOUBLE column of type target stores the number v unchanged.
+func fits(v []byte, source, target *catalog.Type) bool {
+	size := 64
+	if source.Kind == value.KindFloat {
+		size = 32
+	}
+	x, err := strconv.ParseFloat(string(v), size)
+	if err != nil || x < 0 && target.Unsigned {
+		return false
+	}
+	if target.Length == 0 || source.SQL == target.SQL {
+		return true
+	}
+	rounded, err := strconv.ParseFloat(strconv.FormatFloat(x, 'f', target.Scale, 64), size)
+	return err == nil && rounded == x && math.Abs(x) < math.Pow10(target.Length-target.Scale)
+}
