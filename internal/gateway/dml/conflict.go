@@ -546,6 +546,9 @@ func (ins *inserter) appendPartValue(
 	case needsInstant && (ins.session.MariaDB() || !part.AsText):
 		return nil, errRepeatedHour()
 	}
+	if typ.Kind == value.KindFloat && part.Use.Role == plan.RoleNumber {
+		typ = &catalog.Type{Kind: value.KindDouble} // as an integer, a FLOAT constant is not rounded
+	}
 	dst, err := exact.AppendOperand(dst, v, typ)
 	isTemporal := typ.Kind == value.KindDate || typ.Kind == value.KindDateTime || typ.Kind == value.KindTime
 	if part.StoredAsYear && isTemporal {

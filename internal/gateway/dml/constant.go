@@ -51,7 +51,7 @@ const (
 // storable has the families of the columns in which a value of each family can be stored.
 var storable = map[family]family{
 	integers: anyFamily,
-	decimals: numbers | anyStrings | temporals | bits | years,
+	decimals: numbers | anyStrings | temporals | years,
 	// A TEXT gets 1.1 from a FLOAT column, but a VARCHAR gets 1.100000023841858.
 	floats:     numbers | shortStrings,
 	doubles:    numbers | anyStrings | temporals,
@@ -106,16 +106,21 @@ func checkConstant(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded 
 	reachesColumn := use.Role == plan.RoleStored || use.Role == plan.RoleChosen
 	mayBePrinted := to.in(anyStrings|members) && use.Role != plan.RoleNumber
 	hidesFraction := from.in(decimals|temporals) && source.Scale > 0 && !use.ShowsFraction
+	isComputedNegative := from == integers && !use.IsPlain && bytes.ContainsRune(v, '-')
 	var what string
 	switch {
 	case mayBePrinted && use.MayBeParsed && from.in(anyStrings|members|documents):
 		what = "storing as text the result of this function of a string"
 	case v == nil && use.MayBeParsed && from.in(floats|doubles): // UNIX_TIMESTAMP would return 0
 		what = "this function of a floating-point NULL"
+	case from == addresses && use.Column != nil && use.Role == plan.RoleNumber:
+		what = "using a UUID or an address as a number"
 	case v == nil:
 		return nil
 	case reachesColumn && to != 0 && !isStorable(use, source):
 		what = "storing a value of this type in a column of type " + use.Target.Base
+	case reachesColumn && to == bits && isComputedNegative:
+		what = "storing a computed negative number in a BIT column"
 	case use.Role == plan.RoleEmbedded && !from.in(embeddable):
 		what = "putting a value of this type into a JSON document"
 	case mayBePrinted && hidesFraction:
@@ -145,7 +150,7 @@ func isStorable(use plan.ValueUse, source *catalog.Type) bool {
 		return !to.in(longTexts | longBytes)
 	case use.IsMySQLCopy && source.Kind == value.KindDate: // MySQL would append a time of day
 		return to != integers
-	case from.in(temporals) && !to.in(from|anyStrings):
+	case from.in(temporals|members) && !to.in(from|anyStrings):
 		// Each function has its own way to convert its result to another kind of type.
 		return use.IsPlain
 	}

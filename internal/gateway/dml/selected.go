@@ -105,6 +105,10 @@ func resultType(c *wire.Column) *catalog.Type {
 	switch t.Kind {
 	case value.KindDecimal:
 		t.Scale = int(c.Decimals)
+	case value.KindDouble:
+		if c.Decimals <= 30 { // like DOUBLE(M,D), it has a fixed number of decimals
+			t.Length = int(c.Length)
+		}
 	case value.KindDateTime, value.KindTime: // a greater number means that the decimals vary
 		t.Scale = min(int(c.Decimals), 6)
 	}
@@ -141,6 +145,9 @@ func documentLiteral(v plan.SelectedValue, row [][]byte) ([]byte, error) {
 
 func (r *run) stringLiteral(v plan.SelectedValue, cols []wire.Column, row [][]byte) []byte {
 	column := &cols[v.At]
+	if v.Bytes == 0 && exec.TypeOf(column).Kind() == value.KindBytes {
+		return fmt.Appendf(nil, "_binary x'%x'", row[v.At]) // without the introducer, it is a number
+	}
 	// The bytes of a MariaDB UUID or address are not its text.
 	if v.Bytes == 0 || exec.IsUUIDOrAddress(column) {
 		return columnValue(column, row[v.At]).AppendSQL(nil, r.session.Mode().NoBackslashEscapes)

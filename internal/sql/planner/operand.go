@@ -44,6 +44,9 @@ type operandUse struct {
 	// isConverted is true if the operand is compared with another kind of type. A server converts a
 	// constant to the type of a date, time or YEAR column, but does not convert a column.
 	isConverted bool
+	// mayBeInteger is true if the operand may be read as an integer. MySQL rounds a FLOAT column,
+	// but cuts off the fraction of a constant of that type.
+	mayBeInteger bool
 }
 
 func (u operandUse) takesNumber() bool { return u.kind == numberUse || u.kind == comparedUse }
@@ -69,6 +72,7 @@ func (a *analysis) operandUses(
 		own := uses[n]
 		other := operandUse{
 			within: cmp.Or(own.within, n), setsScale: own.setsScale, mayBeParsed: own.mayBeParsed || a.mayParse(n),
+			mayBeInteger: own.mayBeInteger && len(chosenOperands(n)) > 0 || !keepsFractions(n),
 		}
 		parse.Walk(n, func(operand parse.Node) bool {
 			if operand != n {
@@ -106,6 +110,23 @@ func (a *analysis) operandUses(
 		return true
 	})
 	return uses
+}
+
+// keepsFractions reports whether n is known to read no operand as an integer.
+func keepsFractions(n parse.Node) bool {
+	switch x := n.(type) {
+	case *parse.Unary:
+		return x.Op != "~"
+	case *parse.Binary:
+		if slices.Contains([]string{"+", "-", "*", "/"}, x.Op) {
+			return true
+		}
+	case *parse.FuncCall:
+		if isConcatenation(x) || slices.Contains([]string{"ABS", "GREATEST", "LEAST", "ROUND", "NULLIF"}, x.Name) {
+			return true
+		}
+	}
+	return len(chosenOperands(n)) > 0 || len(matchedOperands(n)) > 0
 }
 
 // matchedOperands returns the operands that a comparison, BETWEEN or IN compares with each other.
@@ -338,6 +359,8 @@ func (a *analysis) needsColumn(t *catalog.Type, use operandUse, typeOf func(pars
 	mayBeMariaDBJSON := a.b.env.Mode.MariaDB && t.Base == "longtext" && t.Collation == "utf8mb4_bin"
 	switch {
 	case use.setsScale, use.isConverted, use.isEmbedded && mayBeMariaDBJSON:
+		return true
+	case t.Kind == value.KindFloat && use.mayBeInteger:
 		return true
 	case t.Kind == value.KindYear: // a function of a date or time reads it unlike a number
 		return use.kind == anyUse

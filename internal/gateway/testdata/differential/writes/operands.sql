@@ -62,19 +62,19 @@ SET sql_mode = ''
 
 # Only listed combinations of type, use and target are allowed, and some values are special.
 CREATE TABLE odd (id INT PRIMARY KEY, day DATE, y YEAR, s VARCHAR(9), nothing VARCHAR(9), fixed BINARY(3), f FLOAT, u BIGINT UNSIGNED) /* SHARD BY (id) */
-CREATE TABLE odd_copy (id INT PRIMARY KEY, odd INT, n INT DEFAULT 3, day DATE, y YEAR, v VARCHAR(99) DEFAULT 'a', fm FLOAT(7,2), flags SET('a','b'), j JSON) /* SHARD BY (id) */
+CREATE TABLE odd_copy (id INT PRIMARY KEY, odd INT, n INT DEFAULT 3, day DATE, y YEAR, v VARCHAR(99) DEFAULT 'a', fm FLOAT(7,2), flags SET('a','b'), b BIT(64), j JSON) /* SHARD BY (id) */
 INSERT INTO odd VALUES (1, '0000-00-00', 0, 'b', NULL, 'A', 1234567.9, 18446744073709551615), (4, '2020-01-02', 2020, '1', NULL, 'B', 1.1, 1)
 INSERT INTO odd_copy (id, odd) VALUES (4, 1), (1, 4)
 @undone odd_copy UPDATE odd_copy c JOIN odd o ON o.id = c.odd SET c.day = o.day, c.y = o.y, c.v = o.day
 @undone odd_copy INSERT INTO odd_copy (id) SELECT id FROM odd o ON DUPLICATE KEY UPDATE day = COALESCE(o.day, odd_copy.day)
 @refused UPDATE odd_copy c JOIN odd o ON o.id = c.odd SET c.y = o.day
 @refused INSERT INTO odd_copy (id) SELECT id FROM odd o ON DUPLICATE KEY UPDATE n = (o.day = v)
-@undone odd_copy INSERT INTO odd_copy (id) SELECT id FROM odd o WHERE id = 4 ON DUPLICATE KEY UPDATE n = (o.day > '2019-01-01'), v = CONCAT(o.y)
+@undone odd_copy INSERT INTO odd_copy (id) SELECT id - 3 FROM odd o WHERE id = 4 ON DUPLICATE KEY UPDATE n = (o.day > '2019-01-01'), v = CONCAT(o.y)
 @refused INSERT INTO odd_copy (id) SELECT id FROM odd o ON DUPLICATE KEY UPDATE v = CONCAT(o.y)
 @refused UPDATE odd_copy c JOIN odd o ON o.id = c.odd SET c.v = FROM_UNIXTIME(o.s)
 @refused UPDATE copy c JOIN origin o ON o.id = c.origin SET c.v = UNIX_TIMESTAMP(o.at)
 @refused INSERT INTO odd_copy (id) SELECT id FROM odd o ON DUPLICATE KEY UPDATE v = FROM_UNIXTIME(o.s)
-@undone odd_copy UPDATE odd_copy c JOIN odd o ON o.id = c.odd SET c.v = CAST(FROM_UNIXTIME(o.s) AS CHAR)
+@undone odd_copy UPDATE odd_copy c JOIN odd o ON o.id = c.odd SET c.v = CAST(FROM_UNIXTIME(o.s) AS CHAR) WHERE o.id = 4
 @undone odd_copy INSERT INTO odd_copy (id) SELECT id FROM odd o ON DUPLICATE KEY UPDATE v = (COALESCE(o.nothing, n) < '10')
 @undone odd_copy UPDATE odd_copy c STRAIGHT_JOIN odd o ON o.id = c.odd SET c.n = c.n + 0, c.v = (COALESCE(o.nothing, c.n) < '10')
 @refused INSERT INTO odd_copy (id) SELECT id FROM odd o ON DUPLICATE KEY UPDATE j = JSON_ARRAY(o.fixed)
@@ -84,9 +84,15 @@ INSERT INTO odd_copy (id, odd) VALUES (4, 1), (1, 4)
 @refused UPDATE odd_copy c JOIN odd o ON o.id = c.odd SET c.flags = COALESCE(o.u, c.n)
 @refused UPDATE copy SET n = +(SELECT tm FROM origin WHERE id = copy.origin)
 @refused INSERT INTO odd_copy (id) SELECT id FROM odd o ON DUPLICATE KEY UPDATE n = (o.u > odd_copy.day)
-@refused INSERT INTO odd_copy (id) SELECT id FROM odd o WHERE id = 4 ON DUPLICATE KEY UPDATE n = (o.y = 20)
-@refused INSERT INTO odd_copy (id) SELECT id FROM odd o WHERE id = 4 ON DUPLICATE KEY UPDATE v = CAST(o.y AS TIME)
+@refused INSERT INTO odd_copy (id) SELECT id - 3 FROM odd o WHERE id = 4 ON DUPLICATE KEY UPDATE n = (o.y = 20)
+@refused INSERT INTO odd_copy (id) SELECT id - 3 FROM odd o WHERE id = 4 ON DUPLICATE KEY UPDATE v = CAST(o.y AS TIME)
 @refused INSERT INTO copy (id, origin) VALUES (2, 1) ON DUPLICATE KEY UPDATE n = UNIX_TIMESTAMP(VALUES(d)), origin = 7
 @refused UPDATE odd_copy c SET v = UPPER((SELECT f FROM odd WHERE id = c.odd))
 @refused UPDATE odd_copy c SET v = JSON_UNQUOTE((SELECT fixed FROM odd WHERE id = c.odd))
 @mariadb @refused UPDATE copy c JOIN (SELECT id, CAST(de AS FLOAT) AS f FROM origin) o ON o.id = c.origin SET c.v = o.f
+@refused UPDATE odd_copy c JOIN odd o ON o.id = c.odd SET c.v = ~o.f
+@undone odd_copy INSERT INTO odd_copy (id) SELECT id FROM odd o ON DUPLICATE KEY UPDATE n = o.f | 0
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.n = GREATEST(o.e, o.bi)
+@refused UPDATE copy c JOIN (SELECT id, +e AS e FROM origin) o ON o.id = c.origin SET c.n = o.e
+@refused UPDATE odd_copy c JOIN odd o ON o.id = c.odd SET c.b = -o.day WHERE o.id = 4
+@mariadb @refused UPDATE copy c JOIN (SELECT id, ROUND(d, 1) AS d FROM origin) o ON o.id = c.origin SET c.t = o.d
