@@ -18,11 +18,11 @@ import (
 // which both flavors are known to treat the two alike. Any other is refused. The decision is made
 // for each value, because only a server knows the type of every expression.
 
-// family is a set of types that behave alike in a conversion.
-type family uint16
+// typeGroup is a set of types that behave alike in a conversion.
+type typeGroup uint16
 
 const (
-	integers family = 1 << iota
+	integers typeGroup = 1 << iota
 	decimals
 	floats
 	doubles
@@ -45,12 +45,12 @@ const (
 	binaries     = shortBytes | longBytes
 	shortStrings = shortTexts | shortBytes
 	anyStrings   = texts | binaries
-	anyFamily    = ^family(0)
+	anyGroup     = ^typeGroup(0)
 )
 
-// storable has the families of the columns in which a value of each family can be stored.
-var storable = map[family]family{
-	integers: anyFamily,
+// storable has the groups of the columns in which a value of each group can be stored.
+var storable = map[typeGroup]typeGroup{
+	integers: anyGroup,
 	decimals: numbers | anyStrings | temporals | years,
 	// A TEXT gets 1.1 from a FLOAT column, but a VARCHAR gets 1.100000023841858.
 	floats:     numbers | shortStrings,
@@ -59,21 +59,21 @@ var storable = map[family]family{
 	years:      numbers | shortStrings | years,
 	dates:      numbers | anyStrings | temporals | years,
 	times:      numbers | anyStrings | temporals,
-	shortTexts: anyFamily,
-	longTexts:  anyFamily,
-	shortBytes: anyFamily &^ members,
-	longBytes:  anyFamily &^ members,
+	shortTexts: anyGroup,
+	longTexts:  anyGroup,
+	shortBytes: anyGroup &^ members,
+	longBytes:  anyGroup &^ members,
 	members:    numbers | anyStrings | members | bits | years,
 	documents:  numbers | anyStrings | documents,
 	spatials:   binaries | spatials,
 	addresses:  texts | addresses,
 }
 
-// embeddable has the families whose constants have the same type in a JSON document. That of a
+// embeddable has the groups whose constants have the same type in a JSON document. That of a
 // binary string would show whether it was a BINARY, VARBINARY or BLOB.
 const embeddable = numbers | temporals | texts | members | years | documents
 
-var familyOfKind = map[value.Kind]family{
+var groupOfKind = map[value.Kind]typeGroup{
 	value.KindInt: integers, value.KindUint: integers, value.KindDecimal: decimals, value.KindFloat: floats,
 	value.KindDouble: doubles, value.KindBit: bits, value.KindYear: years, value.KindDate: dates,
 	value.KindDateTime: dates, value.KindTime: times, value.KindString: shortTexts, value.KindBytes: shortBytes,
@@ -81,8 +81,8 @@ var familyOfKind = map[value.Kind]family{
 	value.KindVector: spatials, value.KindNull: addresses,
 }
 
-// familyOf returns the family of t, or none if t is nil.
-func familyOf(t *catalog.Type) family {
+// groupOf returns the group of t, or none if t is nil.
+func groupOf(t *catalog.Type) typeGroup {
 	switch {
 	case t == nil:
 		return 0
@@ -91,10 +91,10 @@ func familyOf(t *catalog.Type) family {
 	case strings.HasSuffix(t.Base, "blob"):
 		return longBytes
 	}
-	return familyOfKind[t.Kind]
+	return groupOfKind[t.Kind]
 }
 
-func (f family) in(set family) bool { return f&set != 0 }
+func (f typeGroup) in(set typeGroup) bool { return f&set != 0 }
 
 // checkConstant returns an error unless the constant for v, a value of type source, is known to
 // have the effect of the original. isEncoded is true if v is a result of exact.Select.
@@ -102,7 +102,7 @@ func checkConstant(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded 
 	if use.Role == plan.RoleReturned {
 		return nil
 	}
-	from, to := familyOf(source), familyOf(use.Target)
+	from, to := groupOf(source), groupOf(use.Target)
 	reachesColumn := use.Role == plan.RoleStored || use.Role == plan.RoleChosen
 	mayBePrinted := to.in(anyStrings|members) && use.Role != plan.RoleNumber
 	hidesFraction := from.in(decimals|temporals) && source.Scale > 0 && !use.ShowsFraction
@@ -141,7 +141,7 @@ func errNoConstant(what string) error {
 
 // isStorable reports whether the ordinary values of type source can be stored in use.Target.
 func isStorable(use plan.ValueUse, source *catalog.Type) bool {
-	from, to := familyOf(source), familyOf(use.Target)
+	from, to := groupOf(source), groupOf(use.Target)
 	hasFormat := source.Zerofill || from == doubles && source.Length > 0
 	switch {
 	case !to.in(storable[from]):
@@ -160,7 +160,7 @@ func isStorable(use plan.ValueUse, source *catalog.Type) bool {
 // specialValue describes a value whose constant differs from it in this use, although those of its
 // type usually do not. It returns "" for any other value.
 func specialValue(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded bool) string {
-	from, to := familyOf(source), familyOf(use.Target)
+	from, to := groupOf(source), groupOf(use.Target)
 	if !from.in(dates | years | floats | doubles) {
 		return ""
 	}

@@ -114,7 +114,7 @@ type ValueUse struct {
 	Role   Role
 	Target *catalog.Type // of the assigned column; nil if there is none or it is unknown
 	Column *catalog.Type // of the value, if it is a plain column
-	// IsMySQLCopy is true if MySQL assigns one column to another, for which it has rules of its own.
+	// IsMySQLCopy is true if MySQL assigns one column to another, which follows special rules.
 	IsMySQLCopy bool
 	// IsPlain is true if the value is that of a column or a literal, and no function computes it.
 	IsPlain bool

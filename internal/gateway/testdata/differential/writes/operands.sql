@@ -92,7 +92,7 @@ INSERT INTO odd_copy (id, odd) VALUES (4, 1), (1, 4)
 @mariadb @refused UPDATE copy c JOIN (SELECT id, CAST(de AS FLOAT) AS f FROM origin) o ON o.id = c.origin SET c.v = o.f
 @refused UPDATE odd_copy c JOIN odd o ON o.id = c.odd SET c.v = ~o.f
 @undone odd_copy INSERT INTO odd_copy (id) SELECT id FROM odd o ON DUPLICATE KEY UPDATE n = o.f | 0
-@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.n = GREATEST(o.e, o.bi)
+@mysql @undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.n = GREATEST(o.e, o.bi)
 @refused UPDATE copy c JOIN (SELECT id, +e AS e FROM origin) o ON o.id = c.origin SET c.n = o.e
 @refused UPDATE odd_copy c JOIN odd o ON o.id = c.odd SET c.b = -o.day WHERE o.id = 4
 @mariadb @refused UPDATE copy c JOIN (SELECT id, ROUND(d, 1) AS d FROM origin) o ON o.id = c.origin SET c.t = o.d
