@@ -521,6 +521,11 @@ func (ins *inserter) appendPartValue(
 ) ([]byte, error) {
 	isMember := typ.Kind == value.KindEnum || typ.Kind == value.KindSet
 	needsInstant := typ.Base == "timestamp" && v != nil && mayBeAmbiguous
+	isRounded := part.IsComputed && typ.Kind == value.KindDouble && typ.Length > 0
+	if err := checkConstant(part.Use, v, typ, true); err != nil {
+		return nil, err
+	}
+	isStoredNull := v == nil && part.Use.Role == plan.RoleStored
 	switch {
 	// In flags | VALUES(flags), a SET stands for its bits. Its literal is that number.
 	case isMember && part.AsNumber:
@@ -529,15 +534,20 @@ func (ins *inserter) appendPartValue(
 		return nil, errcode.New(errcode.Unsupported,
 			"an ENUM or SET of the new row in this expression of ON DUPLICATE KEY UPDATE",
 			"write CONCAT(value) for its text, or value + 0 for its number")
-	case part.NeedsColumn && v != nil:
+	case isStoredNull:
+		return append(dst, "NULL"...), nil
+	case part.NeedsColumn, isRounded && v != nil:
 		return nil, errcode.New(errcode.Unsupported,
-			"a value of the new row whose format or collation matters in this expression of ON DUPLICATE KEY UPDATE",
+			"a new value whose digits, format or collation matter in this expression of ON DUPLICATE KEY UPDATE",
 			"use separate INSERT and UPDATE statements")
 	case needsInstant && part.StoredAsTimestamp:
 		return ins.appendInstant(dst, v)
 	// MySQL compares and chooses TIMESTAMPs by their local time.
 	case needsInstant && (ins.session.MariaDB() || !part.AsText):
 		return nil, errRepeatedHour()
+	}
+	if typ.Kind == value.KindFloat && part.Use.Role == plan.RoleNumber {
+		typ = &catalog.Type{Kind: value.KindDouble} // as an integer, a FLOAT constant is not rounded
 	}
 	dst, err := exact.AppendOperand(dst, v, typ)
 	isTemporal := typ.Kind == value.KindDate || typ.Kind == value.KindDateTime || typ.Kind == value.KindTime

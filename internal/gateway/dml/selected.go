@@ -2,6 +2,7 @@ package dml
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -17,8 +18,25 @@ import (
 // The type matters because the literal can be an operand, as in SET a = a + other.b.
 func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]byte) ([]byte, error) {
 	text := row[v.At]
-	if text == nil {
-		return []byte("NULL"), nil
+	source := cmp.Or(v.Use.Column, v.Type, resultType(&cols[v.At]))
+	if text == nil && !v.IsOperand {
+		if v.Use.Role == plan.RoleStored || v.Use.Role == plan.RoleReturned {
+			return []byte("NULL"), nil
+		}
+		weak := *source // like the constants of the other rows, it adopts a collation
+		weak.Collation = ""
+		return exact.AppendOperand(nil, nil, &weak)
+	}
+	hasAllDigits := v.Type != nil || v.Double != 0 || v.Precise != 0
+	if source.Kind == value.KindFloat && !hasAllDigits && v.Use.Role != plan.RoleReturned {
+		return nil, errNoConstant("using the FLOAT that this expression computes")
+	}
+	checked := text
+	if v.Double != 0 && source.Kind == value.KindFloat { // its text is rounded
+		checked = row[v.Double]
+	}
+	if err := checkConstant(v.Use, checked, source, v.Type != nil); err != nil {
+		return nil, err
 	}
 	if v.Instant != 0 && row[v.Instant] != nil {
 		return r.appendInstant(nil, row[v.Instant])
@@ -33,9 +51,11 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 	kind := exec.TypeOf(&cols[v.At]).Kind()
 	switch kind {
 	case value.KindFloat, value.KindDouble, value.KindDecimal, value.KindEnum, value.KindSet:
-		// The text of these omits something that a server would use: 1 / 3 prints as 0.3333, and an
-		// ENUM as its label.
-		if v.Precise != 0 {
+		// The text of these omits something that a server would use: 1 / 3 prints as 0.3333, PI()
+		// as 3.141593, and an ENUM as its label.
+		if isFloating := kind == value.KindFloat || kind == value.KindDouble; isFloating && v.Double != 0 {
+			text = row[v.Double]
+		} else if v.Precise != 0 {
 			text = row[v.Precise]
 			kind = exec.TypeOf(&cols[v.Precise]).Kind()
 			if kind == value.KindDecimal {
@@ -57,9 +77,15 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 	case value.KindTime:
 		format = "TIME%s"
 	case value.KindBit:
+		if v.AsNumber { // as a signed number, or in IF, the plain form would have another value
+			return fmt.Appendf(nil, "CAST(0x%x AS UNSIGNED)", text), nil
+		}
 		// Like a BIT value, this form acts as a number or as bytes, depending on its context.
 		return fmt.Appendf(nil, "0x%x", text), nil
 	default:
+		if cols[v.At].Type == wire.TypeJSON {
+			return documentLiteral(v, row)
+		}
 		return r.stringLiteral(v, cols, row), nil
 	}
 	typ := &catalog.Type{Kind: kind}
@@ -68,6 +94,25 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 	}
 	literal, err := exact.AppendLiteral(nil, text, typ)
 	return fmt.Appendf(nil, format, literal), err
+}
+
+// resultType returns what the protocol tells about the type of a column of a result.
+func resultType(c *wire.Column) *catalog.Type {
+	if exec.IsUUIDOrAddress(c) {
+		return &catalog.Type{}
+	}
+	t := &catalog.Type{Kind: exec.TypeOf(c).Kind()}
+	switch t.Kind {
+	case value.KindDecimal:
+		t.Scale = int(c.Decimals)
+	case value.KindDouble:
+		if c.Decimals <= 30 { // like DOUBLE(M,D), it has a fixed number of decimals
+			t.Length = int(c.Length)
+		}
+	case value.KindDateTime, value.KindTime: // a greater number means that the decimals vary
+		t.Scale = min(int(c.Decimals), 6)
+	}
+	return t
 }
 
 // trimDecimal removes the zeros at the end of a precise value that go beyond the scale of the
@@ -88,8 +133,21 @@ func trimDecimal(text []byte, scale int, padded bool) []byte {
 	return text[:min(length, len(text))]
 }
 
+// documentLiteral returns the expression for a JSON value of MySQL. Its text would turn a DECIMAL
+// into a DOUBLE, and a date into a string.
+func documentLiteral(v plan.SelectedValue, row [][]byte) ([]byte, error) {
+	if !v.IsDocument {
+		return nil, errcode.New(errcode.Unsupported, "across shards, assigning the JSON value of this expression",
+			"enclose it in CAST(... AS JSON)")
+	}
+	return exact.AppendLiteral(nil, row[v.Bytes], &catalog.Type{Kind: value.KindJSON})
+}
+
 func (r *run) stringLiteral(v plan.SelectedValue, cols []wire.Column, row [][]byte) []byte {
 	column := &cols[v.At]
+	if v.Bytes == 0 && exec.TypeOf(column).Kind() == value.KindBytes {
+		return fmt.Appendf(nil, "_binary x'%x'", row[v.At]) // without the introducer, it is a number
+	}
 	// The bytes of a MariaDB UUID or address are not its text.
 	if v.Bytes == 0 || exec.IsUUIDOrAddress(column) {
 		return columnValue(column, row[v.At]).AppendSQL(nil, r.session.Mode().NoBackslashEscapes)
@@ -97,9 +155,6 @@ func (r *run) stringLiteral(v plan.SelectedValue, cols []wire.Column, row [][]by
 	// The text was converted to character_set_results, which can lose characters. The bytes were
 	// not.
 	stored := row[v.Bytes]
-	if column.Type == wire.TypeJSON {
-		return fmt.Appendf(nil, "CAST(_utf8mb4 x'%x' AS JSON)", stored)
-	}
 	charset := value.Word(row[v.Bytes+1])
 	return fmt.Appendf(nil, "_%s x'%x'", charset, stored)
 }

@@ -1,6 +1,7 @@
 package exact
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -15,7 +16,13 @@ import (
 func AppendOperand(dst, v []byte, t *catalog.Type) ([]byte, error) {
 	literal, err := AppendLiteral(nil, v, t)
 	switch {
-	case err != nil || v == nil:
+	case err != nil:
+	case v == nil:
+		return appendNull(dst, t), nil
+	case t.Base == "timestamp" && t.Scale > 0 && literal[0] == '\'': // the zero timestamp
+		return fmt.Appendf(dst, "('0000-00-00 00:00:00.%0*d')", t.Scale, 0), nil
+	case t.Kind == value.KindBytes: // a literal would adopt the collation of a text column
+		return fmt.Appendf(dst, "CAST(%s AS BINARY)", literal), nil
 	case t.Base != "timestamp" && !Comparable(v, t): // CAST may turn an invalid date into NULL
 	case t.Kind == value.KindString && t.Collation != "":
 		return fmt.Appendf(dst, "(%s COLLATE %s)", literal, t.Collation), nil
@@ -41,6 +48,41 @@ func AppendOperand(dst, v []byte, t *catalog.Type) ([]byte, error) {
 		return fmt.Appendf(dst, "(CONVERT(%s USING %s) COLLATE `%s`)", text, t.Charset, t.Collation), err
 	}
 	return fmt.Appendf(dst, "(%s)", literal), err // so that a - -1 does not start a comment
+}
+
+// appendNull appends a NULL that gives an expression such as COALESCE the same type as a column of
+// type t does.
+func appendNull(dst []byte, t *catalog.Type) []byte {
+	switch t.Kind {
+	case value.KindInt:
+		return append(dst, "CAST(NULL AS SIGNED)"...)
+	case value.KindUint, value.KindYear:
+		return append(dst, "CAST(NULL AS UNSIGNED)"...)
+	case value.KindBytes:
+		return append(dst, "CAST(NULL AS BINARY)"...)
+	case value.KindJSON:
+		return append(dst, "CAST(NULL AS JSON)"...)
+	case value.KindString, value.KindEnum, value.KindSet:
+		// Unlike a CAST, this is as weak as a literal if t has no collation.
+		null := fmt.Sprintf("IF(0, _%s x'', NULL)", cmp.Or(t.Charset, "utf8mb4"))
+		if t.Collation == "" {
+			return append(dst, null...)
+		}
+		return fmt.Appendf(dst, "(%s COLLATE `%s`)", null, t.Collation)
+	case value.KindDecimal:
+		return fmt.Appendf(dst, "CAST(NULL AS DECIMAL(%d, %d))", max(t.Length, t.Scale, 1), t.Scale)
+	case value.KindFloat:
+		return append(dst, "CAST(NULL AS FLOAT)"...)
+	case value.KindDouble:
+		return append(dst, "CAST(NULL AS DOUBLE)"...)
+	case value.KindDate:
+		return append(dst, "CAST(NULL AS DATE)"...)
+	case value.KindDateTime:
+		return fmt.Appendf(dst, "CAST(NULL AS DATETIME(%d))", t.Scale)
+	case value.KindTime:
+		return fmt.Appendf(dst, "CAST(NULL AS TIME(%d))", t.Scale)
+	}
+	return append(dst, "(NULL)"...)
 }
 
 // Substitute returns an expression of the catalog with the values of a row in place of the columns,

@@ -82,11 +82,48 @@ type SelectedValue struct {
 	At      int
 	Type    *catalog.Type // if set, the value is encoded by exact.Select
 	Precise int           // the value as a number, with the digits that its text omits
+	Double  int           // the value with all digits, if it turns out to be a FLOAT or DOUBLE
 	Padded  bool          // a quotient that is stored as text, with a multiple of nine decimals
 	Bytes   int           // the value's stored bytes, followed by a column with their character set
 	Instant int           // the result of exact.LaterInstant for a TIMESTAMP
 	// IsOperand is true if the constant needs the collation or precision of Type.
 	IsOperand bool
+	// IsDocument is true for a JSON value of MySQL. Bytes then has the result of exact.Select.
+	IsDocument bool
+	// AsNumber is true if the context is numeric, so that a BIT is not its bytes.
+	AsNumber bool
+	Use      ValueUse
+}
+
+// Role is what an assignment does with a value that a constant replaces.
+type Role uint8
+
+// Roles.
+const (
+	RoleReturned Role = iota // nothing is stored, or the value comes from no table
+	RoleStored               // it is the whole value of the column
+	RoleChosen               // it may become that value, as in COALESCE
+	RoleNumber               // it is read as a number or a condition
+	RoleOperand              // it is any other operand
+	RoleEmbedded             // it becomes a part of a JSON document
+)
+
+// ValueUse is the context of a value that a constant replaces. From it and from the value's type,
+// the executor decides whether the constant is known to have the same effect.
+type ValueUse struct {
+	Role   Role
+	Target *catalog.Type // of the assigned column; nil if there is none or it is unknown
+	Column *catalog.Type // of the value, if it is a plain column
+	// IsMySQLCopy is true if MySQL assigns one column to another, which follows special rules.
+	IsMySQLCopy bool
+	// IsPlain is true if the value is that of a column or a literal, and no function computes it.
+	IsPlain bool
+	// ShowsFraction is true if the value is known to be stored in a string with the decimals that
+	// Select returns.
+	ShowsFraction bool
+	// MayBeParsed is true within a function that may take the format of its result from a constant
+	// string. FROM_UNIXTIME('1') has no decimals, but that of a column has six.
+	MayBeParsed bool
 }
 
 // Inputs implements Op.

@@ -3,10 +3,13 @@ package planner
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -30,14 +33,30 @@ type operandUse struct {
 	// within is, for anyUse, the innermost enclosing expression that has another kind of use. The
 	// type of the operand cannot matter outside it.
 	within parse.Node
+	// setsScale is true within the second argument of ROUND or TRUNCATE, if the format of the
+	// result matters. A constant there decides the number of decimals, but a column does not.
+	setsScale bool
+	// isEmbedded is true if the operand is put into a JSON document. MariaDB quotes a constant,
+	// but not a JSON column.
+	isEmbedded bool
+	// mayBeParsed is as in plan.ValueUse.
+	mayBeParsed bool
+	// isConverted is true if the operand is compared with another kind of type. A server converts a
+	// constant to the type of a date, time or YEAR column, but does not convert a column.
+	isConverted bool
+	// mayBeInteger is true if the operand may be read as an integer. MySQL rounds a FLOAT column,
+	// but cuts off the fraction of a constant of that type.
+	mayBeInteger bool
 }
 
 func (u operandUse) takesNumber() bool { return u.kind == numberUse || u.kind == comparedUse }
 
 // operandUses returns the context of each node of an assigned value. target is the type of the
 // assigned column, and may be nil. isNumber reports whether an expression is known to be a number.
+// typeOf is as for needsColumn.
 func (a *analysis) operandUses(
-	assigned parse.Expr, target *catalog.Type, isNumber func(parse.Expr) bool,
+	assigned parse.Expr, target *catalog.Type,
+	isNumber func(parse.Expr) bool, typeOf func(parse.Node) *catalog.Type,
 ) map[parse.Node]operandUse {
 	uses := map[parse.Node]operandUse{assigned: {kind: copiedUse}}
 	if target != nil && storesNumbers(target) {
@@ -51,9 +70,13 @@ func (a *analysis) operandUses(
 	// The walk visits an expression before its operands.
 	a.b.walk(assigned, func(n parse.Node) bool {
 		own := uses[n]
+		other := operandUse{
+			within: cmp.Or(own.within, n), setsScale: own.setsScale, mayBeParsed: own.mayBeParsed || a.mayParse(n),
+			mayBeInteger: own.mayBeInteger && len(chosenOperands(n)) > 0 || !keepsFractions(n),
+		}
 		parse.Walk(n, func(operand parse.Node) bool {
 			if operand != n {
-				uses[operand] = operandUse{within: cmp.Or(own.within, n)}
+				uses[operand] = other
 			}
 			return operand == n
 		})
@@ -61,11 +84,22 @@ func (a *analysis) operandUses(
 		if compared := comparedOperands(n); slices.ContainsFunc(compared, isNumber) {
 			mark(operandUse{kind: comparedUse}, compared...)
 		}
+		if compared := matchedOperands(n); mixesTimeAndNumber(compared, isNumber, typeOf) || own.isConverted {
+			mark(operandUse{within: n, isConverted: true}, slices.Concat(compared, chosenOperands(n))...)
+		}
 		if x, ok := n.(*parse.Collate); ok { // it replaces the operand's own collation
 			mark(operandUse{kind: copiedUse}, x.Expr)
 		}
-		if own.kind != anyUse {
+		// Beside a string, a number is first converted to its text.
+		if own.kind == copiedUse || own.takesNumber() && !choosesString(a.Unit, n) {
 			mark(own, chosenOperands(n)...)
+		}
+		if own.isEmbedded {
+			mark(own, chosenOperands(n)...)
+		}
+		mark(operandUse{within: other.within, isEmbedded: true}, embeddedOperands(n)...)
+		if decimals := variableDecimals(n); decimals != nil && !own.takesNumber() {
+			mark(operandUse{within: n, setsScale: true}, decimals)
 		}
 		if own.takesNumber() {
 			mark(own, arithmeticOperands(n, isNumber)...)
@@ -78,9 +112,151 @@ func (a *analysis) operandUses(
 	return uses
 }
 
+// keepsFractions reports whether n is known to read no operand as an integer.
+func keepsFractions(n parse.Node) bool {
+	switch x := n.(type) {
+	case *parse.Unary:
+		return x.Op != "~"
+	case *parse.Binary:
+		if slices.Contains([]string{"+", "-", "*", "/"}, x.Op) {
+			return true
+		}
+	case *parse.FuncCall:
+		if isConcatenation(x) || slices.Contains([]string{"ABS", "GREATEST", "LEAST", "ROUND", "NULLIF"}, x.Name) {
+			return true
+		}
+	}
+	return len(chosenOperands(n)) > 0 || len(matchedOperands(n)) > 0
+}
+
+// matchedOperands returns the operands that a comparison, BETWEEN or IN compares with each other.
+func matchedOperands(n parse.Node) (operands []parse.Expr) {
+	switch n.(type) {
+	case *parse.Between, *parse.InExpr:
+		parse.Walk(n, func(operand parse.Node) bool {
+			if e, ok := operand.(parse.Expr); ok && operand != n {
+				operands = append(operands, e)
+			}
+			return operand == n
+		})
+		return operands
+	}
+	return comparedOperands(n)
+}
+
+// mixesTimeAndNumber reports whether operands has both a date, time or YEAR column and a number
+// that a server would convert to that type.
+func mixesTimeAndNumber(
+	operands []parse.Expr, isNumber func(parse.Expr) bool, typeOf func(parse.Node) *catalog.Type,
+) bool {
+	var hasTime, hasYear, hasNumber, mayBeShortYear bool
+	for _, e := range operands {
+		switch t := typeOf(semantics.Unparen(e)); {
+		case semantics.Classify(t).Class == semantics.Temporal:
+			hasTime = true
+		case t != nil && t.Kind == value.KindYear:
+			hasYear = true
+		case isNumber(e):
+			literal, ok := e.(*parse.Literal)
+			isFullYear := ok && literal.Kind == parse.LitInt && literal.End-literal.Start == len("2000")
+			hasNumber, mayBeShortYear = true, mayBeShortYear || !isFullYear
+		}
+	}
+	if hasTime {
+		return hasNumber || hasYear
+	}
+	return hasYear && mayBeShortYear
+}
+
+// mayParse reports whether n may derive the type of its result from the text of a constant operand.
+func (a *analysis) mayParse(n parse.Node) bool {
+	call, ok := n.(*parse.FuncCall)
+	if !ok {
+		_, isAmount := n.(*parse.Interval)
+		return isAmount || slices.ContainsFunc(arithmeticOperands(n, a.isNumber), isInterval)
+	}
+	switch call.Name {
+	case "CAST", "CONVERT", "GREATEST", "LEAST", "NULLIF", "VALUES", "VALUE", "REPLACE", "INSERT", "REVERSE", "REPEAT",
+		"LPAD", "RPAD", "LTRIM", "RTRIM", "LCASE", "UCASE", "MID", "SUBSTRING_INDEX", "LOCATE", "INSTR", "STRCMP",
+		"ELT", "QUOTE", "MD5", "SHA1", "SHA2", "UNHEX", "TO_BASE64", "FROM_BASE64", "REGEXP_REPLACE", "REGEXP_SUBSTR",
+		"COLLATION", "CHARSET":
+		return false
+	}
+	hasOwnType := a.TypeOf(call).Class != semantics.Unknown || props.IsStored(call, a.b.env.Mode)
+	operands := slices.Concat(chosenOperands(n), arithmeticOperands(n, a.isNumber))
+	return !hasOwnType && len(operands) == 0 && !strings.HasPrefix(call.Name, "JSON_")
+}
+
+// valueUse describes the context of n, which is a part of the value for a column of type target.
+// column is the type of n if that is a column. Both types may be nil.
+func (a *analysis) valueUse(
+	n parse.Node, use operandUse, assigned parse.Expr, column, target *catalog.Type,
+) plan.ValueUse {
+	out := plan.ValueUse{
+		Role: plan.RoleOperand, Target: target, Column: column, MayBeParsed: use.mayBeParsed,
+		IsPlain: column != nil, ShowsFraction: column != nil,
+	}
+	if e, ok := n.(parse.Expr); ok && column == nil {
+		out.IsPlain, out.ShowsFraction = isPlain(a.Unit, e), showsFraction(a.Unit, e)
+	}
+	switch {
+	case n == parse.Node(semantics.Unparen(assigned)):
+		out.Role, out.IsMySQLCopy = plan.RoleStored, column != nil && !a.b.env.Mode.MariaDB
+	case use.isEmbedded:
+		out.Role = plan.RoleEmbedded
+	case a.mayChoose(assigned, n):
+		out.Role = plan.RoleChosen
+	case use.takesNumber():
+		out.Role = plan.RoleNumber
+	}
+	return out
+}
+
+// mayChoose reports whether e may return the value of its part n.
+func (a *analysis) mayChoose(e parse.Expr, n parse.Node) bool {
+	operands := chosenOperands(e)
+	a.Meter.Scan(len(operands))
+	return parse.Node(e) == n ||
+		slices.ContainsFunc(operands, func(operand parse.Expr) bool { return a.mayChoose(operand, n) })
+}
+
 func isConcatenation(call *parse.FuncCall) bool {
 	return call.Name == "CONCAT" || call.Name == "CONCAT_WS"
 }
+
+// embeddedOperands returns the operands that n puts into a JSON document as keys, paths or values.
+func embeddedOperands(n parse.Node) []parse.Expr {
+	if call, ok := n.(*parse.FuncCall); ok {
+		switch call.Name {
+		case "JSON_ARRAY", "JSON_OBJECT":
+			return call.Args
+		case "JSON_SET", "JSON_INSERT", "JSON_REPLACE", "JSON_ARRAY_APPEND", "JSON_ARRAY_INSERT":
+			return call.Args[min(1, len(call.Args)):]
+		case "CAST", "CONVERT":
+			if call.CastType == "JSON" {
+				return call.Args
+			}
+		}
+	}
+	return nil
+}
+
+// variableDecimals returns the second argument of ROUND or TRUNCATE if it reads a column, or nil.
+func variableDecimals(n parse.Node) (decimals parse.Expr) {
+	call, ok := n.(*parse.FuncCall)
+	if !ok || !rounds(call) || len(call.Args) != 2 {
+		return nil
+	}
+	parse.Walk(call.Args[1], func(n parse.Node) bool {
+		if _, ok := n.(*parse.ColumnRef); ok {
+			decimals = call.Args[1]
+		}
+		return decimals == nil
+	})
+	return decimals
+}
+
+func rounds(call *parse.FuncCall) bool { return call.Name == "ROUND" || call.Name == "TRUNCATE" }
 
 // conditionsOf returns the operands of which n only asks whether they are true or NULL.
 func conditionsOf(n parse.Node) (conditions []parse.Expr) {
@@ -121,6 +297,10 @@ func chosenOperands(n parse.Node) (results []parse.Expr) {
 	switch x := n.(type) {
 	case *parse.Paren:
 		return []parse.Expr{x.Expr}
+	case *parse.Unary:
+		if x.Op == "+" { // a server ignores it
+			return []parse.Expr{x.Expr}
+		}
 	case *parse.CaseExpr:
 		for _, when := range x.Whens {
 			results = append(results, when.Result)
@@ -143,7 +323,7 @@ func chosenOperands(n parse.Node) (results []parse.Expr) {
 func arithmeticOperands(n parse.Node, isNumber func(parse.Expr) bool) []parse.Expr {
 	switch x := n.(type) {
 	case *parse.Unary:
-		if slices.Contains([]string{"-", "+", "~"}, x.Op) {
+		if slices.Contains([]string{"-", "~"}, x.Op) {
 			return []parse.Expr{x.Expr}
 		}
 	case *parse.Binary:
@@ -176,7 +356,14 @@ func (a *analysis) isNumber(e parse.Expr) bool {
 // column, and otherwise nil.
 func (a *analysis) needsColumn(t *catalog.Type, use operandUse, typeOf func(parse.Node) *catalog.Type) bool {
 	hasFixedScale := t.Length > 0 && (t.Kind == value.KindFloat || t.Kind == value.KindDouble)
+	mayBeMariaDBJSON := a.b.env.Mode.MariaDB && t.Base == "longtext" && t.Collation == "utf8mb4_bin"
 	switch {
+	case use.setsScale, use.isConverted, use.isEmbedded && mayBeMariaDBJSON:
+		return true
+	case t.Kind == value.KindFloat && use.mayBeInteger:
+		return true
+	case t.Kind == value.KindYear: // a function of a date or time reads it unlike a number
+		return use.kind == anyUse
 	case use.kind == comparedUse:
 		// A server compares FLOAT(M,D) only up to its last decimal.
 		return hasFixedScale && t.Kind == value.KindFloat
@@ -238,7 +425,7 @@ func isInexact(u *semantics.Unit, n parse.Node) (found bool) {
 		case *parse.Binary:
 			found = found || x.Op == "/"
 		case *parse.FuncCall:
-			found = found || x.Name == "AVG"
+			found = found || x.Name == "AVG" || x.CastType == "FLOAT"
 		case *parse.ColumnRef:
 			c := u.ColumnOf(x)
 			found = found || isFloat(c) || isMember(c)
@@ -259,13 +446,22 @@ func computesFraction(u *semantics.Unit, e parse.Node) bool {
 		return true
 	}
 	operands := slices.Concat(chosenOperands(e), arithmeticOperands(e, func(parse.Expr) bool { return true }))
-	if call, ok := e.(*parse.FuncCall); ok && (call.Name == "ROUND" || call.Name == "TRUNCATE") {
-		return false
+	if call, ok := e.(*parse.FuncCall); ok && rounds(call) {
+		return variableDecimals(call) != nil
 	}
+	readsNumbers := len(chosenOperands(e)) == 0 && !slices.ContainsFunc(operands, isInterval)
 	return slices.ContainsFunc(operands, func(operand parse.Expr) bool {
 		inner, result := resultOf(u, operand)
 		t := inner.TypeOf(result)
 		hasDecimals := t.Numeric() && (t.Class != semantics.Exact || t.Scale > 0)
+		if c := inner.ColumnOf(result); c != nil && t.Class == semantics.Temporal {
+			hasDecimals = readsNumbers && c.Type.Scale > 0 // the fraction of a second
+		}
 		return hasDecimals || computesFraction(inner, result)
 	})
+}
+
+func isInterval(e parse.Expr) bool {
+	_, ok := e.(*parse.Interval)
+	return ok
 }
