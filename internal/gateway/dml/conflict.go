@@ -529,7 +529,14 @@ func (ins *inserter) appendPartValue(
 	switch {
 	// In flags | VALUES(flags), a SET stands for its bits. Its literal is that number.
 	case isMember && part.AsNumber:
-		return exact.AppendLiteral(dst, v, typ)
+		number, err := exact.AppendLiteral(nil, v, typ)
+		// MySQL computes with it as a DOUBLE. A longer number would lose bits in that form.
+		const exactDigits = 15
+		isDouble := !ins.session.MariaDB() && v != nil && len(number) <= exactDigits
+		if isDouble {
+			number = append(number, "e0"...)
+		}
+		return append(dst, number...), err
 	case isMember && !part.AsText:
 		return nil, errcode.New(errcode.Unsupported,
 			"an ENUM or SET of the new row in this expression of ON DUPLICATE KEY UPDATE",

@@ -71,10 +71,11 @@ func appendNull(dst []byte, t *catalog.Type) []byte {
 		return fmt.Appendf(dst, "(%s COLLATE `%s`)", null, t.Collation)
 	case value.KindDecimal:
 		return fmt.Appendf(dst, "CAST(NULL AS DECIMAL(%d, %d))", max(t.Length, t.Scale, 1), t.Scale)
+	// MySQL takes CAST(NULL AS DOUBLE) for zero if it converts that to a time.
 	case value.KindFloat:
-		return append(dst, "CAST(NULL AS FLOAT)"...)
+		return append(dst, "IF(0, CAST(0 AS FLOAT), NULL)"...)
 	case value.KindDouble:
-		return append(dst, "CAST(NULL AS DOUBLE)"...)
+		return append(dst, "IF(0, 0e0, NULL)"...)
 	case value.KindDate:
 		return append(dst, "CAST(NULL AS DATE)"...)
 	case value.KindDateTime:

@@ -96,3 +96,5 @@ INSERT INTO odd_copy (id, odd) VALUES (4, 1), (1, 4)
 @refused UPDATE copy c JOIN (SELECT id, +e AS e FROM origin) o ON o.id = c.origin SET c.n = o.e
 @refused UPDATE odd_copy c JOIN odd o ON o.id = c.odd SET c.b = -o.day WHERE o.id = 4
 @mariadb @refused UPDATE copy c JOIN (SELECT id, ROUND(d, 1) AS d FROM origin) o ON o.id = c.origin SET c.t = o.d
+@undone odd_copy INSERT INTO odd_copy (id, flags) VALUES (1, 'b') ON DUPLICATE KEY UPDATE v = VALUES(flags) / 3, n = 1 | VALUES(flags), id = 9
+@undone copy INSERT INTO copy (id, origin) VALUES (2, 1) ON DUPLICATE KEY UPDATE n = CAST(VALUES(d) AS TIME), origin = 7
