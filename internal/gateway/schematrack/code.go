@@ -40,7 +40,9 @@ func (db *database) confirm(variants []variant) (doubters string) {
 		}
 	}
 	if 2*known > len(db.shards) {
-		db.confirmed = variants[0].schema
+		if len(variants) == 1 { // code on which the shards disagree is confirmed by none
+			db.confirmed = variants[0].schema
+		}
 		return ""
 	}
 	// The new shards of a reshard are unknown at first, and the code is then the same as before.

@@ -74,7 +74,7 @@ type database struct {
 	estimates estimates
 	variants  []variant // from which merged was built
 	merged    *catalog.Database
-	// confirmed is the first of the variants when most shards had last been read, or nil.
+	// confirmed is the last schema on which all known shards, and most of all, agreed, or nil.
 	confirmed *shardschema.Schema
 	// doubters describes the shards that merged takes to lack all code, or is empty.
 	doubters string

@@ -348,8 +348,7 @@ func (r *partRestore) vouchFor(ctx context.Context, o *original, objects []*stor
 	if err != nil {
 		return err
 	}
-	return coderegistry.Vouch(ctx, r.Topo, coderegistry.DatabaseOf(o.Database), objects,
-		coderegistry.Evidence{Archived: archived.Code()})
+	return coderegistry.Vouch(ctx, r.Topo, coderegistry.DatabaseOf(o.Database), objects, archived.Code())
 }
 
 // createObjects creates the views and stored code, with the name of the copy in place of the

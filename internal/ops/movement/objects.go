@@ -196,7 +196,7 @@ func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, pla
 	if err != nil {
 		return err
 	}
-	errs = append(errs, r.vouchFor(ctx, part, plan.Objects, ofSources))
+	errs = append(errs, r.vouchFor(ctx, part, plan.Objects))
 	recordObjects(part, plan, existing)
 	r.markHomeOnly(part, plan)
 	errs = append(errs, r.findInertEvents(ctx, part, plan))

@@ -59,10 +59,8 @@ func checkStoredCode(
 }
 
 // Vouch is coderegistry.Vouch with a refusal as an obstacle.
-func Vouch(
-	ctx context.Context, t *topo.Topo, d coderegistry.Database, objects []*stored.Object, shards [][]*stored.Object,
-) error {
-	err := coderegistry.Vouch(ctx, t, d, objects, coderegistry.Evidence{Shards: shards})
+func Vouch(ctx context.Context, t *topo.Topo, d coderegistry.Database, objects []*stored.Object) error {
+	err := coderegistry.Vouch(ctx, t, d, objects, nil)
 	if refusal, ok := errors.AsType[*coderegistry.Refusal](err); ok {
 		return preflight.Obstacle(refusal.Objects,
 			"the code was not defined through Pelorus, and a stolen host could have forged it", refusal.Remedy)
@@ -70,16 +68,14 @@ func Vouch(
 	return err
 }
 
-// vouchFor checks the objects that a part takes from its sources. shards has those of each source.
-// The administrators of an import's source are trusted.
-func (j *Job) vouchFor(
-	ctx context.Context, part *reshardv1.Movement, objects []*stored.Object, shards [][]*stored.Object,
-) error {
+// vouchFor checks the objects that a part takes from its sources. The administrators of an import's
+// source are trusted.
+func (j *Job) vouchFor(ctx context.Context, part *reshardv1.Movement, objects []*stored.Object) error {
 	source := part.GetSources()[0]
 	if IsExternal(source) {
 		return nil
 	}
-	return Vouch(ctx, j.Topo, databaseOf(source), objects, shards)
+	return Vouch(ctx, j.Topo, databaseOf(source), objects)
 }
 
 // readSources returns the selected objects of each source of a part. first is the index of the one

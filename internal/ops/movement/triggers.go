@@ -332,13 +332,9 @@ func (j *Job) restoreTriggers(ctx context.Context, w *run.Work) error {
 		if err != nil {
 			return err
 		}
-		ofSources, _, err := r.readSources(ctx, r.Primary, part, plan)
-		if err != nil {
-			return err
-		}
 		isOther := func(o *stored.Object) bool { return o.GetKind() != stored.Trigger }
 		triggers := slices.DeleteFunc(slices.Clone(plan.Objects), isOther)
-		err = preflight.Report(r.vouchFor(ctx, part, triggers, ofSources), r.planTriggers(ctx, part, plan))
+		err = preflight.Report(r.vouchFor(ctx, part, triggers), r.planTriggers(ctx, part, plan))
 		if err != nil {
 			return err
 		}

@@ -269,7 +269,7 @@ type definedObjects struct {
 func (j *job) readObjects(ctx context.Context, s spreading) (definedObjects, error) {
 	objects, err := j.listObjects(ctx, s)
 	database := coderegistry.Database{Name: s.Name, DBName: s.DBName}
-	return objects, errors.Join(err, movement.Vouch(ctx, j.Topo, database, objects.code, nil))
+	return objects, errors.Join(err, movement.Vouch(ctx, j.Topo, database, objects.code))
 }
 
 // listObjects lists the objects on the home shard. Its error may be a list of obstacles.

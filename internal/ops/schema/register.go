@@ -137,7 +137,7 @@ func (c Client) registerReassigned(ctx context.Context, database string) (warnin
 	}
 	objects, err := c.objectsAtHome(ctx, d.Name)
 	if err == nil {
-		err = coderegistry.Vouch(ctx, c.Topo, coderegistry.DatabaseOf(d), objects, coderegistry.Evidence{})
+		err = coderegistry.Vouch(ctx, c.Topo, coderegistry.DatabaseOf(d), objects, nil)
 	}
 	if err != nil {
 		warnings = append(warnings, err.Error())
@@ -183,7 +183,7 @@ func (c Client) checkEventsRegistered(
 		isUsers := strings.HasPrefix(o.GetDefiner(), flavor.UserAccountPrefix)
 		return o.GetKind() != catalog.Event || !isNamed || !isUsers
 	})
-	return coderegistry.Vouch(ctx, c.Topo, coderegistry.DatabaseOf(d), events, coderegistry.Evidence{})
+	return coderegistry.Vouch(ctx, c.Topo, coderegistry.DatabaseOf(d), events, nil)
 }
 
 // PruneCode deletes the records of dropped views and stored code until ctx is done. It works only

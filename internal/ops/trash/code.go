@@ -58,11 +58,7 @@ func (c *copying) vouchForCode(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var evidence coderegistry.Evidence
-	for _, source := range c.sources {
-		evidence.Shards = append(evidence.Shards, codeOf(source))
-	}
-	return coderegistry.Vouch(ctx, c.service.Topo, database, codeOf(c.result.records...), evidence)
+	return coderegistry.Vouch(ctx, c.service.Topo, database, codeOf(c.result.records...), nil)
 }
 
 // registerCode gives the code of a restored database the records that it had. A new name changes

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -143,29 +141,11 @@ func RegisterObjects(ctx context.Context, t *topo.Topo, d Database, objects []*s
 	return added.store(ctx, t, d.Name)
 }
 
-// Evidence is what can vouch for objects, apart from the present records.
-type Evidence struct {
-	// Archived has the records of an earlier time.
-	Archived Records
-	// Shards has the objects of each shard that has them all. Two or more can confirm an object.
-	Shards [][]*stored.Object
-}
-
-// unanimous returns a function that reports whether several shards have exactly an object.
-func (e Evidence) unanimous() func(*stored.Object) bool {
-	var indexes []map[stored.ID]*stored.Object
-	for _, objects := range e.Shards {
-		indexes = append(indexes, stored.Index(objects))
-	}
-	return func(o *stored.Object) bool {
-		differs := func(index map[stored.ID]*stored.Object) bool { return !proto.Equal(index[stored.IDOf(o)], o) }
-		return len(indexes) > 1 && !slices.ContainsFunc(indexes, differs)
-	}
-}
-
 // Vouch must precede the copy of objects from a server of the cluster, or from its backup, to
-// another server. It returns a *Refusal if only that server's word speaks for some of them.
-func Vouch(ctx context.Context, t *topo.Topo, d Database, objects []*stored.Object, e Evidence) error {
+// another server. It returns a *Refusal if only that server's word speaks for some of them. The
+// agreement of several shards is no proof, because one host can have the primaries of them all.
+// archived has the records of an earlier time, and may be nil.
+func Vouch(ctx context.Context, t *topo.Topo, d Database, objects []*stored.Object, archived Records) error {
 	for _, o := range objects {
 		if stored.IsSequence(o) && len(o.GetSql()) > 0 {
 			if err := ddl.CheckSequence(string(o.GetSql()), o.GetName()); err != nil {
@@ -173,10 +153,9 @@ func Vouch(ctx context.Context, t *topo.Topo, d Database, objects []*stored.Obje
 			}
 		}
 	}
-	isUnanimous := e.unanimous()
 	doubtful := slices.DeleteFunc(slices.Clone(objects), func(o *stored.Object) bool {
-		wasRegistered := e.Archived != nil && e.Archived.Has(d, o)
-		return !isCode(o) || isUnanimous(o) || wasRegistered
+		wasRegistered := archived != nil && archived.Has(d, o)
+		return !isCode(o) || wasRegistered
 	})
 	if len(doubtful) == 0 {
 		return nil

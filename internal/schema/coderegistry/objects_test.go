@@ -27,9 +27,9 @@ func object(kind, name, rest string) *stored.Object {
 	return o
 }
 
-func (r registry) vouch(e coderegistry.Evidence, objects ...*stored.Object) *coderegistry.Refusal {
+func (r registry) vouch(objects ...*stored.Object) *coderegistry.Refusal {
 	r.t.Helper()
-	err := coderegistry.Vouch(r.t.Context(), r.topo, shop, objects, e)
+	err := coderegistry.Vouch(r.t.Context(), r.topo, shop, objects, nil)
 	refusal, isRefused := errors.AsType[*coderegistry.Refusal](err)
 	if err != nil && !isRefused {
 		r.t.Fatal(err)
@@ -37,7 +37,7 @@ func (r registry) vouch(e coderegistry.Evidence, objects ...*stored.Object) *cod
 	return refusal
 }
 
-func (r registry) has(o *stored.Object) bool { return r.vouch(coderegistry.Evidence{}, o) == nil }
+func (r registry) has(o *stored.Object) bool { return r.vouch(o) == nil }
 
 func TestOnlyTheDefinedObjectIsCopied(t *testing.T) {
 	long := "BEGIN " + strings.Repeat("DO 1; ", 5000) + "DO 2; END"
@@ -63,6 +63,7 @@ func TestOnlyTheDefinedObjectIsCopied(t *testing.T) {
 				"from (`c` join `other`.`u`) WITH CASCADED CHECK OPTION",
 			[]string{
 				"`shop`.`t`", "`other`.`t`", "`other`.`u`", "`u`", "`g`(", "f(", "`g`(", "`other`.`g`(",
+				"`g`(", "only_in_target(",
 				"current_timestamp()", "(select 1 from secret)", "current_timestamp()", "nextval(`s`)",
 				"`c` join", "`c` FOR SYSTEM_TIME AS OF (select 1 from secret) join",
 				"`c` join", "`c` /*M! , secret */ join",
@@ -98,14 +99,14 @@ func TestOnlyTheDefinedObjectIsCopied(t *testing.T) {
 func TestSequenceMustBeOne(t *testing.T) {
 	forged := &stored.Object{Kind: new(stored.Sequence), Name: new("s"), Sql: []byte("DROP DATABASE shop")}
 	r := newRegistry(t)
-	if coderegistry.Vouch(t.Context(), r.topo, shop, []*stored.Object{forged}, coderegistry.Evidence{}) == nil {
+	if coderegistry.Vouch(t.Context(), r.topo, shop, []*stored.Object{forged}, nil) == nil {
 		t.Error("it is copied")
 	}
 }
 
 func TestRecordsFollowRenames(t *testing.T) {
 	r := newRegistry(t)
-	r.define("ann", "utf8mb4", "CREATE TRIGGER x AFTER INSERT ON a FOR EACH ROW DO 1")
+	r.define("ann", "utf8mb4", "CREATE TRIGGER x AFTER INSERT ON A FOR EACH ROW DO 1")
 	r.define("ann", "utf8mb4", "CREATE VIEW old AS SELECT 1")
 	tree, err := parse.Parse([]byte("RENAME TABLE a TO b, b TO t, old TO v"), parse.Mode{})
 	records, readErr := coderegistry.Read(t.Context(), r.topo, "shop")
@@ -115,19 +116,8 @@ func TestRecordsFollowRenames(t *testing.T) {
 	}
 	trigger := object(stored.Trigger, "x", "AFTER INSERT ON t FOR EACH ROW DO 1")
 	view := object(stored.View, "v", "AS select 1")
-	if refusal := r.vouch(coderegistry.Evidence{}, trigger, view); refusal != nil {
+	if refusal := r.vouch(trigger, view); refusal != nil {
 		t.Error(refusal)
-	}
-}
-
-func TestAgreementOfShards(t *testing.T) {
-	r := newRegistry(t)
-	one := []*stored.Object{object(stored.Procedure, "p", "() DO 1")}
-	other := []*stored.Object{object(stored.Procedure, "p", "() DO 2")}
-	for i, shards := range [][][]*stored.Object{{one, one}, {one}, {one, one, other}, {one, nil}} {
-		if refusal := r.vouch(coderegistry.Evidence{Shards: shards}, one...); (refusal == nil) != (i == 0) {
-			t.Errorf("case %d: %v", i, refusal)
-		}
 	}
 }
 
@@ -136,7 +126,7 @@ func TestAccept(t *testing.T) {
 	shown := []*stored.Object{object(stored.Procedure, "p", "() DO 1"), object(stored.View, "v", "AS unknown syntax")}
 	swapped := object(stored.Procedure, "p", "() DO 2")
 	digestOf := func(objects ...*stored.Object) string {
-		return regexp.MustCompile(`[0-9a-f]{24}`).FindString(r.vouch(coderegistry.Evidence{}, objects...).Remedy)
+		return regexp.MustCompile(`[0-9a-f]{24}`).FindString(r.vouch(objects...).Remedy)
 	}
 	accept := func(digest string, dryRun bool) error {
 		_, err := coderegistry.Accept(t.Context(), r.topo, "shop", digest, dryRun)

@@ -192,7 +192,7 @@ func (r Records) after(database string, renames []Rename) additions {
 		step := additions{keyOf(database, stored.View, rename.To): known[keyOf(database, stored.View, rename.From)]}
 		for key, versions := range known {
 			for _, v := range versions {
-				if v.Table == asciiOf(rename.From) {
+				if strings.EqualFold(v.Table, asciiOf(rename.From)) {
 					v.Table = asciiOf(rename.To)
 					step[key] = append(step[key], v)
 				}

@@ -78,6 +78,10 @@ func (r report) isIn(record []byte) bool {
 		if v.Collation == "" {
 			wanted.Collation = ""
 		}
+		// With lower_case_table_names, a server does not keep the client's spelling.
+		if strings.EqualFold(v.Table, r.Table) {
+			wanted.Table = v.Table
+		}
 		if r.lacksHeader {
 			wanted.Header = v.Header
 		}

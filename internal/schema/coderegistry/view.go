@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // A server rewrites the query of a view: it expands * and USING, adds casts and parentheses, and
@@ -93,8 +94,18 @@ func (st Statement) allowedUses() string {
 // its database may have a stored function with a name.
 func (st Statement) reportedUses(isFunction func(name string) bool) (digests [][]string) {
 	list, _ := st.uses()
+	// In the database that gets a copy, such a name can be a function that this one lacks.
+	isUnknown := map[string]bool{}
+	parse.Walk(st.Tree.Query, func(n parse.Node) bool {
+		call, ok := n.(*parse.FuncCall)
+		if ok && props.IsStored(call, parse.Mode{}) && props.IsStored(call, parse.Mode{MariaDB: true}) {
+			isUnknown[strings.ToUpper(call.Name)] = true
+		}
+		return true
+	})
 	for _, u := range list {
-		isBuiltIn := u.isCall && u.database == "" && !isFunction(u.name)
+		mayBeStored := isFunction(u.name) || isUnknown[strings.ToUpper(u.name)]
+		isBuiltIn := u.isCall && u.database == "" && !mayBeStored
 		if !isBuiltIn {
 			digests = append(digests, []string{u.digest(st.DBName, unchanged), u.digest(st.DBName, asciiOf)})
 		}
