@@ -183,7 +183,7 @@ func (b *Backend) SubstituteAfterLoss(
 // database if that is up. The connection is never part of the session's transaction. A transaction
 // that f leaves open is rolled back. f runs again if its connection is lost, so it must only read.
 func (b *Backend) WithPooledConn(f func(context.Context, *pool.Conn) error) error {
-	return b.withPooledConn(plan.HealthyKeyspace, f)
+	return b.withPooledConn("", plan.HealthyKeyspace, f)
 }
 
 // ConnectForMetadata returns a connection of the gateways' own account to the server that answers
@@ -217,11 +217,19 @@ func (b *Backend) MetadataError(c *pool.Conn, err error) error {
 
 // WithKeyspaceConn is like WithPooledConn, but never leaves the session's keyspace.
 func (b *Backend) WithKeyspaceConn(f func(context.Context, *pool.Conn) error) error {
-	return b.withPooledConn(plan.HealthyShard, f)
+	return b.withPooledConn("", plan.HealthyShard, f)
 }
 
-func (b *Backend) withPooledConn(choice plan.Choice, f func(context.Context, *pool.Conn) error) error {
-	to, err := b.anyShard(b.Route.Snapshot(), "", choice)
+// WithDatabaseConn is like WithPooledConn, but uses the first shard of a database.
+func (b *Backend) WithDatabaseConn(database string, f func(context.Context, *pool.Conn) error) error {
+	return b.withPooledConn(database, plan.NoChoice, f)
+}
+
+// withPooledConn uses the session's database if database is "".
+func (b *Backend) withPooledConn(
+	database string, choice plan.Choice, f func(context.Context, *pool.Conn) error,
+) error {
+	to, err := b.anyShard(b.Route.Snapshot(), database, choice)
 	if err != nil {
 		return err
 	}

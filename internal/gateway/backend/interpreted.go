@@ -82,7 +82,7 @@ func (b *Backend) StoreInColumn(
 	if ignores {
 		insert = "INSERT IGNORE INTO "
 	}
-	err = b.withPooledConn(plan.HealthyShard, func(ctx context.Context, c *pool.Conn) error {
+	err = b.withPooledConn("", plan.HealthyShard, func(ctx context.Context, c *pool.Conn) error {
 		if c.ReadOnly() || b.Settings != nil && b.Settings.ReadOnly {
 			defer func() { _ = c.Kill() }() // no other statement may run without the access mode
 			if _, err := c.Exec(ctx, "SET SESSION TRANSACTION READ WRITE"); err != nil {

@@ -1,19 +1,20 @@
 package ddl
 
 import (
+	"context"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/meta"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // No gateway sees the dynamic SQL that a server runs. If it names a spread database or writes a
@@ -137,8 +138,15 @@ func (r *Runner) checkSourceAccount(db *discovery.Database) error {
 	if db.Import.GetSource().GetFlavor() != "mariadb" || usesImportsAccount {
 		return nil
 	}
-	definitions, err := r.queryShards(db.Name, external.ShowAccountSQL)
-	if err != nil || slices.ContainsFunc(definitions[topo.SourceShard], external.IsGuarded) {
+	// The session's own connection would not do. A change of the user's grants ends its transaction,
+	// and the check of a cached plan does not report an error.
+	isGuarded := false
+	err := r.back.WithDatabaseConn(db.Name, func(ctx context.Context, c *pool.Conn) error {
+		_, rows, err := c.QueryAll(ctx, external.ShowAccountSQL)
+		isGuarded = len(rows) == 1 && external.IsGuarded(rows[0][0].String())
+		return err
+	})
+	if err != nil || isGuarded {
 		return err
 	}
 	user := r.meta.User.Account()

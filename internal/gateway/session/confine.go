@@ -17,6 +17,10 @@ import (
 
 // CheckRegistered implements stored.Session.
 func (h codeHost) CheckRegistered(database string, procedure *catalog.Routine) error {
+	// The source of an import is trusted, and its code gets records only when it is copied.
+	if h.s.back.Route.Snapshot().SourceDatabase(database) != nil {
+		return nil
+	}
 	// No privilege is needed to skip the rate limit, because this rarely reads etcd.
 	return h.s.meta.WithTopo(0, func(ctx context.Context) error {
 		return h.s.shared.Code.Check(ctx, database, procedure, "", h.s.shared.MariaDB)

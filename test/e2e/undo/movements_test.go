@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 
@@ -34,6 +35,9 @@ func TestThroughMovements(t *testing.T) {
 			fx.create("shop.plain", "NONE")
 			fx.create("crm.saved", "")
 			fx.run("reshard", fixture.throughReshard)
+			// For a minute after a deleted shard has served, an undo cannot tell from the hosts'
+			// clocks that a mistake came later, and so demands --by-name.
+			time.Sleep(time.Minute)
 			fx.run("compact move", func(fx fixture) { fx.throughMove("crm", "", "saved") })
 			fx.run("spread move", func(fx fixture) { fx.throughMove("shop", "(id)", "plain") })
 			fx.run("placement", fixture.throughPlacement)
