@@ -106,8 +106,8 @@ func databaseOf(e *reshardv1.MovementEnd) coderegistry.Database {
 	return coderegistry.Database{Name: move.DatabaseOf(e), DBName: e.GetDatabase()}
 }
 
-// registrar records the objects that enter another database. Code that stays in its database has
-// its records already. It is safe for concurrent use.
+// registrar records the objects that enter another database, or get another definer. It is safe
+// for concurrent use.
 type registrar struct {
 	mu sync.Mutex
 	// done has what the other targets of a part have registered, and need not be written again.
@@ -118,9 +118,18 @@ type registrar struct {
 func (r *registrar) register(
 	ctx context.Context, t *topo.Topo, part *reshardv1.Movement, shard *reshardv1.MovementEnd, objects []*stored.Object,
 ) error {
-	staysInDatabase := move.Reshards(part) || move.KindOf(part) == move.KindDatabase
-	if len(objects) == 0 || staysInDatabase || IsExternal(shard) {
+	if len(objects) == 0 || IsExternal(shard) {
 		return nil
+	}
+	database := databaseOf(move.EndOn(part.GetTargets(), shard))
+	// Code that stays in its database keeps its record, unless it passes to the database's owner.
+	if staysInDatabase := move.Reshards(part) || move.KindOf(part) == move.KindDatabase; staysInDatabase {
+		records, err := coderegistry.Read(ctx, t, database.Name)
+		if err != nil {
+			return err
+		}
+		hasRecord := func(o *stored.Object) bool { return records.Has(database, o) }
+		objects = slices.DeleteFunc(slices.Clone(objects), hasRecord)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -137,8 +146,7 @@ func (r *registrar) register(
 		}
 		added = append(added, o)
 	}
-	err := coderegistry.RegisterObjects(ctx, t, databaseOf(move.EndOn(part.GetTargets(), shard)), added)
-	if err != nil {
+	if err := coderegistry.RegisterObjects(ctx, t, database, added); err != nil {
 		return err
 	}
 	if r.done == nil {
