@@ -193,9 +193,12 @@ func (fx fixture) metadata() {
 // queue has more waiters than an agent reports holders for one wait.
 func (fx fixture) queue() {
 	fx.client("gateway-1", "BEGIN", fmt.Sprintf("SELECT v FROM t WHERE id = %d LOCK IN SHARE MODE", fx.low))
+	// A gateway would let only four statements for one row reach the server.
+	fx.dba("-80", "CREATE USER queued IDENTIFIED BY 'secret'", "GRANT SELECT, UPDATE ON shop.* TO queued")
+	server := fx.process("mysqld", "-80")
 	var waiters []<-chan error
 	for range 24 {
-		waiters = append(waiters, fx.start(fx.client("gateway-2"), update(fx.low, "queued")))
+		waiters = append(waiters, fx.start(fx.open("queued:secret", server), update(fx.low, "queued")))
 	}
 	id := fx.await(`SHARE MODE\n  blocks 24 sessions.* end (\S+)`, "queries", "activity", "locks")
 	fx.Pelorus("queries", "activity", "end", id)

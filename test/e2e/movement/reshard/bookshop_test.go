@@ -84,7 +84,8 @@ func bookshopWrite(r *rand.Rand) string {
 		"INSERT INTO customer (id, name) VALUES (%[1]d, 'back')",
 	}
 	if r.IntN(200) == 0 {
-		who, choices = who%10, []string{
+		// The first country stays, so that the table has a row to compare however long this runs.
+		who, choices = 1+who%9, []string{
 			"UPDATE country SET code = 'd%[1]d' WHERE code = 'c%[1]d'", "DELETE FROM country WHERE code = 'd%[1]d'",
 		}
 	}
