@@ -138,8 +138,8 @@ func (r *Runner) checkSourceAccount(db *discovery.Database) error {
 	if db.Import.GetSource().GetFlavor() != "mariadb" || usesImportsAccount {
 		return nil
 	}
-	// The session's own connection would not do. A change of the user's grants ends its transaction,
-	// and the check of a cached plan does not report an error.
+	// The session's own connection would not do. A change of the user's grants ends its
+	// transaction, and the check of a cached plan does not report an error.
 	isGuarded := false
 	err := r.back.WithDatabaseConn(db.Name, func(ctx context.Context, c *pool.Conn) error {
 		_, rows, err := c.QueryAll(ctx, external.ShowAccountSQL)

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -37,7 +38,7 @@ func TestThroughMovements(t *testing.T) {
 			fx.run("reshard", fixture.throughReshard)
 			// For a minute after a deleted shard has served, an undo cannot tell from the hosts'
 			// clocks that a mistake came later, and so demands --by-name.
-			time.Sleep(time.Minute)
+			fx.must(retry.Sleep(t.Context(), time.Minute))
 			fx.run("compact move", func(fx fixture) { fx.throughMove("crm", "", "saved") })
 			fx.run("spread move", func(fx fixture) { fx.throughMove("shop", "(id)", "plain") })
 			fx.run("placement", fixture.throughPlacement)
