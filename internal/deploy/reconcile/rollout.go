@@ -105,10 +105,14 @@ func (s *shard) advanceStart(m *member) {
 	failsToReplicate := m.tablet.Responding && !m.tablet.Healthy
 	needsRepair := hasStarted && failsToReplicate && s.elapsed(m.GetConfirmedAt(), repairDelay)
 	isDrainedForRestart := m.tablet.Record.GetType() == drained && typ != drained
+	// Its provider may never confirm a tablet that must go, and only a serving one can be removed
+	// once it is in service.
+	isAbandoned := m.GetPhase() == joining && s.whyReplace(m) != ""
+	hasFinishedStart := m.isFulfilled() || isAbandoned
 	switch {
 	case hasNewSettings && isUnused:
 		s.restartWith(m, m.GetPhase(), want)
-	case hasPrimary && m.isInService() && m.isFulfilled():
+	case hasPrimary && m.isInService() && hasFinishedStart:
 		s.enter(m, serving)
 	case s.whyReplace(m) != "":
 		s.note(working, m.name(), "it is being replaced because %s", s.whyReplace(m))
