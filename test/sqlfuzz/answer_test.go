@@ -165,8 +165,13 @@ var errorCode = regexp.MustCompile(`PLR[0-9]+.{0,70}`)
 
 // refusal returns the start of the message if the gateway declined to run the statement.
 func (a answer) refusal() string {
-	if e, ok := errors.AsType[*wire.MySQLError](a.err); ok &&
-		(e.Errno == 1235 || strings.Contains(e.Message, "PLR1630")) {
+	e, ok := errors.AsType[*wire.MySQLError](a.err)
+	if !ok {
+		return ""
+	}
+	// Only one shard of a transaction may be unsafe for replay, and some writes through a view are.
+	isSecondUnsafeShard := strings.Contains(e.Message, "PLR1215") && strings.Contains(e.Message, "(the view ")
+	if e.Errno == 1235 || strings.Contains(e.Message, "PLR1630") || isSecondUnsafeShard {
 		return errorCode.FindString(e.Message)
 	}
 	return ""

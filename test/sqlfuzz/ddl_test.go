@@ -207,7 +207,7 @@ func (c *ddlCluster) reconnect() {
 var isDefinition = regexp.MustCompile(`^(ALTER|DROP|CREATE (UNIQUE )?INDEX|CREATE DATABASE)`)
 
 // ddlRefusal is answer.refusal for scripts with temporary tables. These can need two shards that
-// are unsafe for replay, which the scripts of package gen never do.
+// are unsafe for replay, which the scripts of package gen do only through a view.
 func ddlRefusal(a answer) string {
 	if a.err != nil && strings.Contains(a.err.Error(), "PLR1215") {
 		return errorCode.FindString(a.err.Error())
