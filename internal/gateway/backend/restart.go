@@ -26,8 +26,9 @@ const (
 
 // victimPause is how long the deadlock detector's victim waits before it starts again. A gap lock
 // is granted even while an insert waits for that gap, so victims that returned at once could block
-// the insert in turns. Max exceeds the time that the detector needs to find the next victim.
-var victimPause = retry.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
+// the insert in turns. Max exceeds the time that the detector needs to find the next victim,
+// even on overloaded servers that let a round run until its timeout.
+var victimPause = retry.Backoff{Min: 50 * time.Millisecond, Max: 4 * time.Second}
 
 // runRestartable is runGuessed. If the statement is all that its transaction has done, a deadlock
 // makes it start again, because one server would not have had that deadlock and the client has seen
