@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -26,7 +26,6 @@ func (b locationFixture) readLeases(t *testing.T, c, _ *client.Conn) {
 	}
 	// Otherwise a read that consults the index would wait for the commit, which waits for the read.
 	mustExec(t, c, "SET read_atomicity = 'off'")
-	var skipsWait atomic.Bool
 	halfCommitted := make(chan string, 1)
 	hooks := txn.Hooks{
 		At: func(step string) {
@@ -35,7 +34,6 @@ func (b locationFixture) readLeases(t *testing.T, c, _ *client.Conn) {
 				halfCommitted <- runLine(c, "SELECT CONCAT('owner', owner) AS o FROM parcel WHERE id = 10")
 			}
 		},
-		Active: func(f txn.Fault) bool { return f == txn.NoLeaseWait && skipsWait.Load() },
 	}
 	mover := b.peerWith(t, func(c *Config) { c.CommitHooks = &hooks }).dial(t, "post")
 	missesNewRow := func(move string) bool {
@@ -63,10 +61,13 @@ func (b locationFixture) readLeases(t *testing.T, c, _ *client.Conn) {
 			t.Errorf("%s: a read has missed the committed row", move)
 		}
 	}
-	// This also shows that reads do skip the index.
-	skipsWait.Store(true)
+	// This also shows that reads do skip the index. It would not do to omit the commit's wait,
+	// because a commit on a busy machine outlasts a lease anyway.
+	leases := &b.gw.shared.Backend.Leases
+	leases.Overrun(time.Hour)
+	defer leases.Overrun(0)
 	for _, move := range moves {
-		b.await(t, "a stale read without the wait for leases", func() bool { return missesNewRow(move) })
+		b.await(t, "a stale read under a lease that outlasts the wait", func() bool { return missesNewRow(move) })
 	}
 }
 

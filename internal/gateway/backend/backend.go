@@ -79,9 +79,10 @@ type Config struct {
 	Shadow *rewrite.Shadow
 	// ReloadCatalog returns when Targets has the current schema of a database.
 	ReloadCatalog func(ctx context.Context, database string) error
+	// Leases is ready for use as the zero value.
+	Leases visibility.Leases
 
 	commits     visibility.Tracker
-	leases      visibility.Leases
 	counters    autoinc.Counters
 	bindings    bindings
 	shown       shownDefinitions

@@ -112,7 +112,7 @@ func (r *Statement) HoldsReadLease(ref exec.ShardRef) bool {
 		return false
 	}
 	sh, err := r.shard(ref)
-	return err == nil && sh.Primary != nil && r.b.cfg.leases.Holds(sh.Primary.Pool)
+	return err == nil && sh.Primary != nil && r.b.cfg.Leases.Holds(sh.Primary.Pool)
 }
 
 // countArrivalsSQL returns the statement that counts the rows which the transaction has moved to

@@ -117,7 +117,6 @@ const (
 	NoHold           Fault = "no-hold"           // participants wait for the decision on idle connections
 	NoWait           Fault = "no-wait"           // COMMIT does not wait for failed participants
 	NoGate           Fault = "no-gate"           // snapshots ignore the commits in progress
-	NoLeaseWait      Fault = "no-lease-wait"     // a value moves while gateways hold read leases
 	NoPosition       Fault = "no-position"       // a batch commits without its position
 	LoseParticipants Fault = "lose-participants" // their connections break after the decision
 )
@@ -409,7 +408,7 @@ func runBeforeDecision(ctx context.Context, parts []Participant) error {
 func (c *Committer) awaitReadLeases(ctx context.Context, parts []Participant) error {
 	// The coordinator commits first, so its values are gone before they appear elsewhere.
 	mayShowTwice := slices.ContainsFunc(parts[1:], func(p Participant) bool { return p.Vacates })
-	if !mayShowTwice || c.hooks.has(NoLeaseWait) {
+	if !mayShowTwice {
 		return nil
 	}
 	return retry.Sleep(ctx, redo.LeaseWait)

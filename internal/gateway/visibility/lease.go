@@ -25,6 +25,15 @@ const (
 type Leases struct {
 	mu      sync.Mutex
 	servers map[*pool.Pool]*lease
+	overrun time.Duration // see Overrun
+}
+
+// Overrun injects a fault, for a test that must show that it would notice one: reads go on relying
+// on each lease for d after its end.
+func (ls *Leases) Overrun(d time.Duration) {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	ls.overrun = d
 }
 
 // lease is the state of one primary. Leases.mu guards it.
@@ -56,7 +65,7 @@ func (ls *Leases) Holds(primary *pool.Pool) bool {
 	if l.countRead(now) {
 		go ls.renew(primary, l)
 	}
-	return now.Before(l.ends)
+	return now.Before(l.ends.Add(ls.overrun))
 }
 
 // countRead reports whether the caller must now ask the server, and then call endRenewal.
