@@ -665,7 +665,8 @@ func (fx *fixture) backups() {
 	})
 	var drops []string
 	for _, t := range found.GetTransactions() {
-		if strings.Contains(t.GetText(), "DROP") {
+		isFromFeedScenario := t.GetText() == "ALTER TABLE page DROP FOREIGN KEY filed"
+		if strings.Contains(t.GetText(), "DROP") && !isFromFeedScenario {
 			drops = append(drops, t.GetGtid())
 		}
 	}
