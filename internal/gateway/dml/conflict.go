@@ -540,7 +540,7 @@ func (ins *inserter) appendPartValue(
 	case isMember && !part.AsText:
 		return nil, errcode.New(errcode.Unsupported,
 			"an ENUM or SET of the new row in this expression of ON DUPLICATE KEY UPDATE",
-			"write CONCAT(value) for its text, or value + 0 for its number")
+			"write CONCAT(value) for its text, or value | 0 for its number")
 	case isStoredNull:
 		return append(dst, "NULL"...), nil
 	case part.NeedsColumn, isRounded && v != nil:

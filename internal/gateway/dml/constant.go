@@ -19,14 +19,15 @@ import (
 // for each value, because only a server knows the type of every expression.
 
 // typeGroup is a set of types that behave alike in a conversion.
-type typeGroup uint16
+type typeGroup uint32
 
 const (
 	integers typeGroup = 1 << iota
 	decimals
 	floats
 	doubles
-	bits
+	shortBits
+	longBits // BIT(64), or of an unknown length
 	years
 	dates // DATE, DATETIME and TIMESTAMP
 	times
@@ -40,6 +41,7 @@ const (
 	addresses // MariaDB's UUID, INET4 and INET6
 
 	numbers      = integers | decimals | floats | doubles
+	bits         = shortBits | longBits
 	temporals    = dates | times
 	texts        = shortTexts | longTexts
 	binaries     = shortBytes | longBytes
@@ -55,7 +57,8 @@ var storable = map[typeGroup]typeGroup{
 	// A TEXT gets 1.1 from a FLOAT column, but a VARCHAR gets 1.100000023841858.
 	floats:     numbers | shortStrings,
 	doubles:    numbers | anyStrings | temporals,
-	bits:       numbers | bits,
+	shortBits:  numbers | bits,
+	longBits:   numbers | bits,
 	years:      numbers | shortStrings | years,
 	dates:      numbers | anyStrings | temporals | years,
 	times:      numbers | anyStrings | temporals,
@@ -69,13 +72,36 @@ var storable = map[typeGroup]typeGroup{
 	addresses:  texts | addresses,
 }
 
-// embeddable has the groups whose constants have the same type in a JSON document. That of a
-// binary string would show whether it was a BINARY, VARBINARY or BLOB.
-const embeddable = numbers | temporals | texts | members | years | documents
+// readable has the groups of the operands that each reader accepts.
+var readable = map[plan.Reader]struct {
+	groups typeGroup
+	action string // the start of a refusal, which ends with "a value of this type"
+}{
+	plan.ReadOtherwise:   {0, "this function or operator of"},
+	plan.ReadToStore:     {anyGroup, "storing"}, // storable decides
+	plan.ReadForNull:     {anyGroup, "testing"},
+	plan.ReadAsCondition: {numbers | bits | years | texts, "testing the truth of"},
+	plan.ReadAsNumber:    {numbers | years | texts, "computing with"},
+	plan.ReadToNegate:    {numbers, "negating"},
+	plan.ReadAsBits:      {integers | bits | members, "a bit operation on"},
+	plan.ReadAsCount:     {integers, "counting with"},
+	plan.ReadToCompare:   {anyStrings | temporals | members | documents | addresses | numbers, "comparing"},
+	plan.ReadToRank:      {anyStrings | temporals | numbers, "GREATEST or LEAST of"},
+	// MariaDB takes a BIT(64) for signed if it compares it with a DOUBLE.
+	plan.ReadBesideNumber: {numbers | shortBits | years | members, "comparing a number with"},
+	plan.ReadBesideTime:   {temporals, "comparing a date or time with"},
+	plan.ReadAsString:     {anyStrings | temporals | members | years | numbers, "a string function of"},
+	plan.ReadAsDate:       {dates, "a date function of"},
+	plan.ReadAsDocument:   {documents | texts, "a JSON function of"},
+	// The constant of a binary string would show whether it was a BINARY, VARBINARY or BLOB.
+	plan.ReadAsElement:  {numbers | dates | texts | members | years | documents, "a JSON document with"},
+	plan.ReadToConvert:  {numbers | temporals | texts | documents, "CAST of"},
+	plan.ReadAsArgument: {anyStrings | dates | numbers, "a stored function of"},
+}
 
 var groupOfKind = map[value.Kind]typeGroup{
 	value.KindInt: integers, value.KindUint: integers, value.KindDecimal: decimals, value.KindFloat: floats,
-	value.KindDouble: doubles, value.KindBit: bits, value.KindYear: years, value.KindDate: dates,
+	value.KindDouble: doubles, value.KindBit: longBits, value.KindYear: years, value.KindDate: dates,
 	value.KindDateTime: dates, value.KindTime: times, value.KindString: shortTexts, value.KindBytes: shortBytes,
 	value.KindEnum: members, value.KindSet: members, value.KindJSON: documents, value.KindGeometry: spatials,
 	value.KindVector: spatials, value.KindNull: addresses,
@@ -90,6 +116,8 @@ func groupOf(t *catalog.Type) typeGroup {
 		return longTexts
 	case strings.HasSuffix(t.Base, "blob"):
 		return longBytes
+	case t.Kind == value.KindBit && t.Length > 0 && t.Length < 64:
+		return shortBits
 	}
 	return groupOfKind[t.Kind]
 }
@@ -109,20 +137,20 @@ func checkConstant(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded 
 	isComputedNegative := from == integers && !use.IsPlain && bytes.ContainsRune(v, '-')
 	var what string
 	switch {
+	case !from.in(readable[use.Reader].groups):
+		what = readable[use.Reader].action + " a value of this type"
+	case from == floats && use.Role == plan.RoleOperand: // its text would have other digits
+		what = "this function of a FLOAT"
+	case use.Reader == plan.ReadToNegate && from == integers && len(v) >= len("9223372036854775808"):
+		what = "negating an integer of this size" // only a column would be out of range
 	case mayBePrinted && use.MayBeParsed && from.in(anyStrings|members|documents):
 		what = "storing as text the result of this function of a string"
-	case v == nil && use.MayBeParsed && from.in(floats|doubles): // UNIX_TIMESTAMP would return 0
-		what = "this function of a floating-point NULL"
-	case from == addresses && use.Column != nil && use.Role == plan.RoleNumber:
-		what = "using a UUID or an address as a number"
-	case v == nil:
+	case v == nil && from != addresses: // MariaDB checks the type of an address even if it is NULL
 		return nil
 	case reachesColumn && to != 0 && !isStorable(use, source):
 		what = "storing a value of this type in a column of type " + use.Target.Base
-	case reachesColumn && to == bits && isComputedNegative:
+	case reachesColumn && to.in(bits) && isComputedNegative:
 		what = "storing a computed negative number in a BIT column"
-	case use.Role == plan.RoleEmbedded && !from.in(embeddable):
-		what = "putting a value of this type into a JSON document"
 	case mayBePrinted && hidesFraction:
 		what = "storing as text a fraction that this function computes"
 	default:
@@ -161,6 +189,11 @@ func isStorable(use plan.ValueUse, source *catalog.Type) bool {
 // type usually do not. It returns "" for any other value.
 func specialValue(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded bool) string {
 	from, to := groupOf(source), groupOf(use.Target)
+	// MySQL stores the JSON value true as 1, but as 0 if a function such as COALESCE returns it.
+	isComputedDocument := from == documents && !use.IsPlain
+	if isComputedDocument && to.in(numbers) && !bytes.ContainsAny(v[:min(1, len(v))], `"-0123456789`) {
+		return "storing a computed JSON value that is no number or string in a numeric column"
+	}
 	if !from.in(dates | years | floats | doubles) {
 		return ""
 	}

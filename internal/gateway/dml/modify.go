@@ -356,7 +356,7 @@ func (m *modification) confirmFailure(ctx context.Context, original []byte, expe
 // applyStrictMode returns the error that the warnings of a query would have been in a write. For
 // example, WHERE n = 'x' is a warning in a SELECT, but error 1292 in an UPDATE.
 func (m *modification) applyStrictMode(ctx context.Context, warnings []Warning) error {
-	failure := strictFailure(warnings)
+	failure := strictFailure(warnings, m.session.MariaDB())
 	if failure == nil {
 		return nil
 	}
@@ -369,34 +369,13 @@ const isStrictMode = "LOCATE('STRICT_', @@sql_mode)"
 
 // strictFailure returns the first of a query's warnings that strict mode makes an error in a write,
 // as that error. It returns nil if there is none.
-func strictFailure(warnings []Warning) error {
+func strictFailure(warnings []Warning, isMariaDB bool) error {
 	for _, w := range warnings {
-		state := strictState(w.Code)
-		if w.Level == "Warning" && state != "" && !concernsPartialAggregate(w) {
-			return &wire.MySQLError{Errno: w.Code, State: state, Message: w.Text}
+		if w.Level == "Warning" && errno.FailsStrictWrite(w.Code, isMariaDB) && !concernsPartialAggregate(w) {
+			return &wire.MySQLError{Errno: w.Code, State: errno.State(w.Code), Message: w.Text}
 		}
 	}
 	return nil
-}
-
-// strictState returns the SQLSTATE of a warning that strict mode makes an error in a write, or "".
-func strictState(code uint16) string {
-	switch code {
-	case errno.TruncatedValue, errno.IllegalValue, errno.MariaDBBadData:
-		return "22007"
-	case errno.DivisionByZero:
-		return "22012"
-	case errno.DatetimeOverflow:
-		return "22008"
-	case errno.ColumnOutOfRange, errno.MariaDBDataOverflow:
-		return "22003"
-	case errno.InvalidLogarithm:
-		return "2201E"
-	case errno.GroupConcatCut, errno.InvalidString, errno.ResultTooLarge, errno.IncorrectValue,
-		errno.WrongFunctionValue, errno.MariaDBCannotConvert:
-		return "HY000"
-	}
-	return ""
 }
 
 // failIf returns failure if a condition on the session's settings holds.

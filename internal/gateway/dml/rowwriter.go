@@ -329,6 +329,11 @@ func (w *rowWriter) trackOrSkip(ctx context.Context, batch *keyBatch) error {
 	if !isTooDeep && !errno.Is(err, errno.DuplicateEntry, errno.NoParentRow, errno.RowIsReferenced) {
 		return err
 	}
+	if w.target.CannotSkip {
+		return errcode.New(errcode.Unsupported,
+			"DELETE IGNORE that skips a row because of another shard, after a BEFORE DELETE trigger that uses tables",
+			"leave out IGNORE, and select only the rows without children")
+	}
 	// A skipped row counts as matched, but not as changed.
 	m.totals = before
 	m.returned.rows = m.returned.rows[:returned]
@@ -455,7 +460,7 @@ func (w *rowWriter) findMissingParent(ctx context.Context, batch *keyBatch) erro
 		}
 		// IGNORE has rightly covered any other error about data or constraints.
 		ignorable := errno.InClass(err, errno.ClassCardinality, errno.ClassData, errno.ClassConstraint) ||
-			strictState(errno.Of(err)) != ""
+			errno.FailsStrictWrite(errno.Of(err), w.session.MariaDB())
 		if err == nil || ignorable {
 			return errUndo
 		}

@@ -20,6 +20,9 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 	text := row[v.At]
 	source := cmp.Or(v.Use.Column, v.Type, resultType(&cols[v.At]))
 	if text == nil && !v.IsOperand {
+		if err := checkConstant(v.Use, nil, source, false); err != nil {
+			return nil, err
+		}
 		if v.Use.Role == plan.RoleStored || v.Use.Role == plan.RoleReturned {
 			return []byte("NULL"), nil
 		}
@@ -66,7 +69,12 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 
 	var format string
 	switch kind {
-	case value.KindInt, value.KindDecimal, value.KindFloat, value.KindDouble, value.KindYear:
+	case value.KindDecimal:
+		format = "(%s)"
+		if v.Use.Role != plan.RoleStored && !bytes.ContainsRune(text, '.') {
+			format = "CAST(%s AS DECIMAL(65))" // as an integer, it could overflow
+		}
+	case value.KindInt, value.KindFloat, value.KindDouble, value.KindYear:
 		format = "(%s)" // a sign must not combine with the operator before it
 	case value.KindUint:
 		format = "CAST(%s AS UNSIGNED)" // a small literal would be signed

@@ -384,7 +384,7 @@ func (s *staging) applyStrictMode(ctx context.Context) error {
 	if s.ins.op.Ignore || s.gathered.Warnings() == 0 {
 		return nil
 	}
-	failure := strictFailure(*s.ins.session.Diagnostics())
+	failure := strictFailure(*s.ins.session.Diagnostics(), s.ins.session.MariaDB())
 	if failure == nil {
 		return nil
 	}

@@ -17,9 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/program"
 )
 
-// MySQL's numbers for a JSON value that cannot become a number.
-const jsonOutOfRange, jsonCast = 3155, 3156
-
 // stateOf returns the SQLSTATE of an error number. SHOW WARNINGS does not have it.
 func stateOf(number uint16) string {
 	switch number {
@@ -39,10 +36,6 @@ func stateOf(number uint16) string {
 		return "21000"
 	case errno.DataTooLong:
 		return "22001"
-	case jsonOutOfRange:
-		return "22003"
-	case jsonCast:
-		return "22018"
 	case errno.BadNull:
 		return "23000"
 	case errno.CursorAlreadyOpen, errno.CursorNotOpen:

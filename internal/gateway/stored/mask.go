@@ -28,7 +28,7 @@ var safeNumbers = []uint16{
 	errno.DataTooLong, errno.DataTruncated, errno.ColumnOutOfRange, errno.TruncatedValue, errno.IncorrectValue,
 	errno.WrongValue, errno.WrongFunctionValue, errno.DivisionByZero, errno.DatetimeOverflow, errno.InvalidLogarithm,
 	errno.GroupConcatCut, errno.ResultTooLarge, errno.WrongVariableValue, errno.WrongVariableType,
-	errno.MixOfTwoCollations, errno.MixOfThreeCollations, errno.MixOfCollations, jsonOutOfRange, jsonCast,
+	errno.MixOfTwoCollations, errno.MixOfThreeCollations, errno.MixOfCollations, errno.JSONOutOfRange, errno.JSONCast,
 	// Counts of rows and columns
 	errno.NoData, errno.TooManyRows, errno.SubqueryRows, errno.ValueCount, errno.SelectColumnCount,
 	errno.OperandColumns, errno.FetchVariableCount, errno.ArgumentCount, errno.UnsafeUpdate, errno.SelectTooBig,

@@ -595,20 +595,9 @@ func expandColumns(edits *parse.Edits, sql []byte, query *parse.SelectStmt, sour
 // strictError returns the first of the warnings that is an error when a strict server assigns or
 // stores a value, or nil. Those with one of the further numbers count too.
 func (r *Runner) strictError(warnings []backend.Warning, further ...uint16) error {
-	codes := []uint16{
-		errno.TruncatedValue, errno.DivisionByZero, errno.WrongFunctionValue, errno.DatetimeOverflow,
-		errno.IncorrectValue, errno.IllegalValue, errno.DataTruncated, errno.ColumnOutOfRange, errno.InvalidLogarithm,
-		errno.GroupConcatCut, errno.ResultTooLarge, errno.MariaDBDataOverflow, errno.MariaDBBadData,
-	}
-	if r.mariaDB {
-		const invalidString, cannotConvert, jsonEnds, jsonSyntax = 1300, 1977, 4037, 4038
-		codes = append(codes, invalidString, cannotConvert, jsonEnds, jsonSyntax)
-	} else {
-		codes = append(codes, jsonOutOfRange, jsonCast)
-	}
 	i := slices.IndexFunc(warnings, func(w backend.Warning) bool {
 		isOwn := w.Level == "Warning" && !w.IsFromFunction
-		return isOwn && (slices.Contains(codes, w.Code) || slices.Contains(further, w.Code))
+		return isOwn && (errno.FailsStrictWrite(w.Code, r.mariaDB) || slices.Contains(further, w.Code))
 	})
 	if i < 0 {
 		return nil

@@ -53,6 +53,7 @@ const (
 	NoSuchAccount          = 1133 // ER_PASSWORD_NO_MATCH
 	ValueCount             = 1136 // ER_WRONG_VALUE_COUNT_ON_ROW
 	InvalidUseOfNull       = 1138 // ER_INVALID_USE_OF_NULL: an in-place ALTER TABLE finds NULL
+	RegexpFailed           = 1139 // ER_REGEXP_ERROR
 	NoSuchGrant            = 1141 // ER_NONEXISTING_GRANT
 	TableAccessDenied      = 1142 // ER_TABLEACCESS_DENIED_ERROR
 	ColumnAccessDenied     = 1143 // ER_COLUMNACCESS_DENIED_ERROR
@@ -93,6 +94,8 @@ const (
 	UnknownStatement       = 1243 // ER_UNKNOWN_STMT_HANDLER
 	AuthModeUnsupported    = 1251 // ER_NOT_SUPPORTED_AUTH_MODE
 	CollationMismatch      = 1253 // ER_COLLATION_CHARSET_MISMATCH
+	UncompressedTooLarge   = 1256 // ER_TOO_BIG_FOR_UNCOMPRESS
+	CompressedDataCorrupt  = 1259 // ER_ZLIB_Z_DATA_ERROR
 	GroupConcatCut         = 1260 // ER_CUT_VALUE_GROUP_CONCAT
 	TooFewFields           = 1261 // ER_WARN_TOO_FEW_RECORDS
 	TooManyFields          = 1262 // ER_WARN_TOO_MANY_RECORDS
@@ -108,6 +111,7 @@ const (
 	TruncatedValue         = 1292 // ER_TRUNCATED_WRONG_VALUE
 	NotPreparable          = 1295 // ER_UNSUPPORTED_PS
 	EngineMessage          = 1296 // ER_GET_ERRMSG
+	InvalidTimestamp       = 1299 // ER_WARN_INVALID_TIMESTAMP
 	InvalidString          = 1300 // ER_INVALID_CHARACTER_STRING
 	ResultTooLarge         = 1301 // ER_WARN_ALLOWED_PACKET_OVERFLOWED
 	RoutineExists          = 1304 // ER_SP_ALREADY_EXISTS
@@ -156,11 +160,13 @@ const (
 	EventExists            = 1537 // ER_EVENT_ALREADY_EXISTS
 	NoSuchEvent            = 1539 // ER_EVENT_DOES_NOT_EXIST
 	TransactionInProgress  = 1568 // ER_CANT_CHANGE_TX_CHARACTERISTICS
+	WrongParameters        = 1583 // ER_WRONG_PARAMETERS_TO_NATIVE_FCT
 	NoPartitionForRow      = 1591 // ER_NO_PARTITION_FOR_GIVEN_VALUE_SILENT
 	ReplicaFatal           = 1593 // ER_SLAVE_FATAL_ERROR
 	BinlogImpossible       = 1598 // ER_BINLOG_LOGGING_IMPOSSIBLE: a write failed, or would be unsafe
 	NeedReprepare          = 1615 // ER_NEED_REPREPARE
 	Signaled               = 1644 // ER_SIGNAL_EXCEPTION
+	UnknownLocale          = 1649 // ER_UNKNOWN_LOCALE
 	DeprecatedFeature      = 1681 // ER_WARN_DEPRECATED_SYNTAX_NO_REPLACEMENT
 	ValueOutOfRange        = 1690 // ER_DATA_OUT_OF_RANGE: of an expression or generated column
 	AccessDeniedNoPassword = 1698 // ER_ACCESS_DENIED_NO_PASSWORD_ERROR
@@ -260,6 +266,8 @@ const (
 	UserLockDeadlock        = 3058  // ER_USER_LOCK_DEADLOCK
 	GeneratedValue          = 3105  // ER_NON_DEFAULT_VALUE_FOR_GENERATED_COLUMN
 	AccountLocked           = 3118  // ER_ACCOUNT_HAS_BEEN_LOCKED
+	JSONOutOfRange          = 3155  // ER_NUMERIC_JSON_VALUE_OUT_OF_RANGE
+	JSONCast                = 3156  // ER_INVALID_JSON_VALUE_FOR_CAST
 	TLSRequired             = 3159  // ER_SECURE_TRANSPORT_REQUIRED
 	ServerUnavailable       = 3168  // ER_SERVER_ISNT_AVAILABLE
 	SessionKilled           = 3169  // ER_SESSION_WAS_KILLED
@@ -295,15 +303,20 @@ const (
 	MariaDBGeneratedValue   = 1906 // ER_WARNING_NON_DEFAULT_VALUE_FOR_GENERATED_COLUMN
 	MariaDBDataOverflow     = 1916 // ER_DATA_OVERFLOW
 	MariaDBBadData          = 1918 // ER_BAD_DATA
+	MariaDBDynamicColumn    = 1919 // ER_DYN_COL_WRONG_FORMAT
 	MariaDBConnectionKilled = 1927 // ER_CONNECTION_KILLED
 	MariaDBSkipInTxn        = 1929 // ER_INSIDE_TRANSACTION_PREVENTS_SWITCH_SKIP_REPLICATION
 	MariaDBGTIDOutOfOrder   = 1950 // ER_GTID_STRICT_OUT_OF_ORDER
+	MariaDBBadBase64        = 1958 // ER_BAD_BASE64_DATA
 	MariaDBInvalidRole      = 1959 // ER_INVALID_ROLE
 	MariaDBStatementTimeout = 1969 // ER_STATEMENT_TIMEOUT
 	MariaDBCannotConvert    = 1977 // ER_CANNOT_CONVERT_CHARACTER
 	MariaDBCheckViolated    = 4025 // ER_CONSTRAINT_FAILED
 	MariaDBInvalidDefault   = 4032 // ER_INVALID_DEFAULT_PARAM
+	MariaDBJSONBadCharacter = 4035 // ER_JSON_BAD_CHR
 	MariaDBJSONPath         = 4042 // ER_JSON_PATH_SYNTAX
+	MariaDBJSONPathEmpty    = 4051 // ER_JSON_PATH_EMPTY
+	MariaDBEmptyCoordinates = 4076 // ER_GEOJSON_EMPTY_COORDINATES
 	MariaDBAccountBlocked   = 4150 // ER_USER_IS_BLOCKED
 	MariaDBAccountLocked    = 4151 // ER_ACCOUNT_HAS_BEEN_LOCKED
 )

@@ -18,7 +18,7 @@ func State(number uint16) string {
 		return "21000"
 	case ValueCount:
 		return "21S01"
-	case AutoIncOutOfRange, ColumnOutOfRange, ValueOutOfRange, MariaDBDataOverflow:
+	case AutoIncOutOfRange, ColumnOutOfRange, ValueOutOfRange, JSONOutOfRange, MariaDBDataOverflow:
 		return "22003"
 	case TruncatedValue, IllegalValue, MariaDBBadData:
 		return "22007"
@@ -26,6 +26,8 @@ func State(number uint16) string {
 		return "22008"
 	case DivisionByZero:
 		return "22012"
+	case JSONCast:
+		return "22018"
 	case InvalidLogarithm:
 		return "2201E"
 	case AmbiguousName, DuplicateEntry, NoParentRow, RowIsReferenced, TableIsReferenced, CascadeDuplicate:

@@ -11,6 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
+const maxDecimalDigits = 65
+
 // AppendOperand is like AppendLiteral, but the result can replace the column in an expression. It
 // has the column's collation, signedness or temporal type. An ENUM or SET is its text.
 func AppendOperand(dst, v []byte, t *catalog.Type) ([]byte, error) {
@@ -28,6 +30,8 @@ func AppendOperand(dst, v []byte, t *catalog.Type) ([]byte, error) {
 		return fmt.Appendf(dst, "(%s COLLATE %s)", literal, t.Collation), nil
 	case t.Kind == value.KindUint: // a small literal would be signed
 		return fmt.Appendf(dst, "CAST(%s AS UNSIGNED)", literal), nil
+	case t.Kind == value.KindDecimal && t.Scale == 0: // the literal would be an integer
+		return fmt.Appendf(dst, "CAST(%s AS DECIMAL(%d))", literal, cmp.Or(t.Length, maxDecimalDigits)), nil
 	case t.Base == "datetime" || t.Base == "time":
 		return fmt.Appendf(dst, "CAST(%s AS %s(%d))", literal, t.Base, t.Scale), nil
 	case t.Kind == value.KindDate || t.Kind == value.KindFloat || t.Kind == value.KindNull:
@@ -62,6 +66,10 @@ func appendNull(dst []byte, t *catalog.Type) []byte {
 		return append(dst, "CAST(NULL AS BINARY)"...)
 	case value.KindJSON:
 		return append(dst, "CAST(NULL AS JSON)"...)
+	case value.KindNull: // MariaDB's UUID, INET4 and INET6
+		if t.Base != "" {
+			return fmt.Appendf(dst, "CAST(NULL AS %s)", t.Base)
+		}
 	case value.KindString, value.KindEnum, value.KindSet:
 		// Unlike a CAST, this is as weak as a literal if t has no collation.
 		null := fmt.Sprintf("IF(0, _%s x'', NULL)", cmp.Or(t.Charset, "utf8mb4"))

@@ -67,6 +67,9 @@ type ModifyTarget struct {
 	KeyWork KeyWork
 	// SurveysTogether is true if one survey of KeyWork can delete many selected rows.
 	SurveysTogether bool
+	// CannotSkip is true for DELETE IGNORE if a BEFORE trigger uses tables. A server keeps what the
+	// trigger has done for a row that it skips, but the gateway would have to undo that.
+	CannotSkip bool
 	// Early is true if the cascade of another target can change the rows. They are written before
 	// that, while their keys and shards are still those that Select has returned.
 	Early bool
@@ -105,13 +108,39 @@ const (
 	RoleChosen               // it may become that value, as in COALESCE
 	RoleNumber               // it is read as a number or a condition
 	RoleOperand              // it is any other operand
-	RoleEmbedded             // it becomes a part of a JSON document
+)
+
+// Reader is the way in which an operator or function reads an operand. A parenthesis, COALESCE, IF
+// or CASE passes its own reader on to the operands that it may return.
+type Reader uint8
+
+// Readers.
+const (
+	ReadOtherwise    Reader = iota // by, or within, a construct that the planner does not list
+	ReadToStore                    // by the assigned column
+	ReadForNull                    // by IS NULL
+	ReadAsCondition                // for its truth
+	ReadAsNumber                   // by arithmetic
+	ReadToNegate                   // by a minus sign
+	ReadAsBits                     // by a bit operator
+	ReadAsCount                    // as a length, a position or the amount of an INTERVAL
+	ReadToCompare                  // by a comparison or NULLIF
+	ReadToRank                     // by GREATEST or LEAST
+	ReadBesideNumber               // instead of those two, if an operand is a number
+	ReadBesideTime                 // or else, if an operand is a date or time
+	ReadAsString                   // by a string function
+	ReadAsDate                     // by a date function
+	ReadAsDocument                 // as the JSON document or path of a function
+	ReadAsElement                  // as a key or value that is put into a JSON document
+	ReadToConvert                  // by CAST or CONVERT
+	ReadAsArgument                 // by a stored function
 )
 
 // ValueUse is the context of a value that a constant replaces. From it and from the value's type,
 // the executor decides whether the constant is known to have the same effect.
 type ValueUse struct {
 	Role   Role
+	Reader Reader
 	Target *catalog.Type // of the assigned column; nil if there is none or it is unknown
 	Column *catalog.Type // of the value, if it is a plain column
 	// IsMySQLCopy is true if MySQL assigns one column to another, which follows special rules.

@@ -583,7 +583,10 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Te
 	})
 
 	if needs.use.Role != plan.RoleReturned && p.mayBeAltered(e) {
-		p.refuse("a string function of a subquery's FLOAT, or JSON_UNQUOTE of a binary string")
+		p.refuse("a string function of this FLOAT or DOUBLE, or a JSON function of a string that is not UTF-8")
+	}
+	if needs.use.Role != plan.RoleReturned && p.b.env.Mode.MariaDB && p.computesWithLongBit(e) {
+		p.refuse("arithmetic on a BIT(64) without CAST")
 	}
 	text := plan.Wrap("(", p.ed.compile(e.Range()), ")")
 	class := p.TypeOf(e).Class
@@ -638,9 +641,17 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Te
 
 // mayBeAltered reports whether e may be a string that does not fit its own type, so that the
 // derived table of modifier.query would change it. A server underestimates the length of a
-// subquery's FLOAT, and lets a JSON function return bytes that are no characters.
+// subquery's FLOAT, and MariaDB also that of a number that is computed from a FLOAT or DOUBLE(M,D).
+// A server also lets JSON functions return bytes that are no characters.
 func (p *assignmentPlanner) mayBeAltered(e parse.Expr) (found bool) {
-	isBinary := func(c *semantics.Column) bool { return hasKind(c, value.KindBytes) }
+	isNoUTF8 := func(c *semantics.Column) bool {
+		isText := c != nil && c.Type != nil && c.Type.Charset != ""
+		return hasKind(c, value.KindBytes) || isText && !strings.HasPrefix(c.Type.Charset, "utf8")
+	}
+	isWide := func(c *semantics.Column) bool { return c != nil && isWideText(c.Type) }
+	isShortened := func(c *semantics.Column) bool {
+		return isFloat(c) || hasKind(c, value.KindDouble) && hasFixedScale(c.Type)
+	}
 	mayBeString := !p.TypeOf(e).Numeric() && !mayBeRoundedDouble(p.Unit, e)
 	p.Walk(e, func(u *semantics.Unit, n parse.Node) bool {
 		switch x := n.(type) {
@@ -648,8 +659,32 @@ func (p *assignmentPlanner) mayBeAltered(e parse.Expr) (found bool) {
 			found = found || mayBeString && mayReturn(u, x, isFloat)
 		case *parse.FuncCall:
 			if x.Name == "JSON_UNQUOTE" && len(x.Args) == 1 {
-				found = found || mayReturn(u, x.Args[0], isBinary)
+				found = found || mayReturn(u, x.Args[0], isNoUTF8)
 			}
+			hasWideArgument := slices.ContainsFunc(x.Args, func(e parse.Expr) bool { return mayReturn(u, e, isWide) })
+			found = found || strings.HasPrefix(x.Name, "JSON_") && hasWideArgument
+		}
+		for _, operand := range arithmeticOperands(n, func(parse.Expr) bool { return true }) {
+			mayBeCut := mayBeString && p.b.env.Mode.MariaDB
+			found = found || mayBeCut && mayReturn(u, operand, isShortened)
+		}
+		return !found
+	})
+	return found
+}
+
+// computesWithLongBit reports whether e has arithmetic on a BIT(64), other than by bit operators.
+// It depends on the plan of the query whether MariaDB takes the highest bit for a sign.
+func (p *assignmentPlanner) computesWithLongBit(e parse.Expr) (found bool) {
+	isLongBit := func(c *semantics.Column) bool { return isBit(c) && c.Type.Length == 64 }
+	p.Walk(e, func(u *semantics.Unit, n parse.Node) bool {
+		if part, ok := n.(parse.Expr); ok {
+			p.markOperands(part, func(reader plan.Reader, operands ...parse.Expr) {
+				computes := reader == plan.ReadAsNumber || reader == plan.ReadToNegate
+				for _, operand := range operands {
+					found = found || computes && mayReturn(u, operand, isLongBit)
+				}
+			})
 		}
 		return !found
 	})

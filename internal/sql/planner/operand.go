@@ -29,16 +29,14 @@ const (
 
 // operandUse describes the context of one operand.
 type operandUse struct {
-	kind useKind
+	kind   useKind
+	reader plan.Reader
 	// within is, for anyUse, the innermost enclosing expression that has another kind of use. The
 	// type of the operand cannot matter outside it.
 	within parse.Node
 	// setsScale is true within the second argument of ROUND or TRUNCATE, if the format of the
 	// result matters. A constant there decides the number of decimals, but a column does not.
 	setsScale bool
-	// isEmbedded is true if the operand is put into a JSON document. MariaDB quotes a constant,
-	// but not a JSON column.
-	isEmbedded bool
 	// mayBeParsed is as in plan.ValueUse.
 	mayBeParsed bool
 	// isConverted is true if the operand is compared with another kind of type. A server converts a
@@ -94,10 +92,6 @@ func (a *analysis) operandUses(
 		if own.kind == copiedUse || own.takesNumber() && !choosesString(a.Unit, n) {
 			mark(own, chosenOperands(n)...)
 		}
-		if own.isEmbedded {
-			mark(own, chosenOperands(n)...)
-		}
-		mark(operandUse{within: other.within, isEmbedded: true}, embeddedOperands(n)...)
 		if decimals := variableDecimals(n); decimals != nil && !own.takesNumber() {
 			mark(operandUse{within: n, setsScale: true}, decimals)
 		}
@@ -109,6 +103,11 @@ func (a *analysis) operandUses(
 		}
 		return true
 	})
+	readers := a.readers(assigned, isNumber, typeOf)
+	for n, use := range uses {
+		use.reader = readers[n]
+		uses[n] = use
+	}
 	return uses
 }
 
@@ -193,7 +192,7 @@ func (a *analysis) valueUse(
 	n parse.Node, use operandUse, assigned parse.Expr, column, target *catalog.Type,
 ) plan.ValueUse {
 	out := plan.ValueUse{
-		Role: plan.RoleOperand, Target: target, Column: column, MayBeParsed: use.mayBeParsed,
+		Role: plan.RoleOperand, Reader: use.reader, Target: target, Column: column, MayBeParsed: use.mayBeParsed,
 		IsPlain: column != nil, ShowsFraction: column != nil,
 	}
 	if e, ok := n.(parse.Expr); ok && column == nil {
@@ -201,9 +200,8 @@ func (a *analysis) valueUse(
 	}
 	switch {
 	case n == parse.Node(semantics.Unparen(assigned)):
-		out.Role, out.IsMySQLCopy = plan.RoleStored, column != nil && !a.b.env.Mode.MariaDB
-	case use.isEmbedded:
-		out.Role = plan.RoleEmbedded
+		out.Role, out.Reader = plan.RoleStored, plan.ReadToStore
+		out.IsMySQLCopy = column != nil && !a.b.env.Mode.MariaDB
 	case a.mayChoose(assigned, n):
 		out.Role = plan.RoleChosen
 	case use.takesNumber():
@@ -222,23 +220,6 @@ func (a *analysis) mayChoose(e parse.Expr, n parse.Node) bool {
 
 func isConcatenation(call *parse.FuncCall) bool {
 	return call.Name == "CONCAT" || call.Name == "CONCAT_WS"
-}
-
-// embeddedOperands returns the operands that n puts into a JSON document as keys, paths or values.
-func embeddedOperands(n parse.Node) []parse.Expr {
-	if call, ok := n.(*parse.FuncCall); ok {
-		switch call.Name {
-		case "JSON_ARRAY", "JSON_OBJECT":
-			return call.Args
-		case "JSON_SET", "JSON_INSERT", "JSON_REPLACE", "JSON_ARRAY_APPEND", "JSON_ARRAY_INSERT":
-			return call.Args[min(1, len(call.Args)):]
-		case "CAST", "CONVERT":
-			if call.CastType == "JSON" {
-				return call.Args
-			}
-		}
-	}
-	return nil
 }
 
 // variableDecimals returns the second argument of ROUND or TRUNCATE if it reads a column, or nil.
@@ -355,10 +336,11 @@ func (a *analysis) isNumber(e parse.Expr) bool {
 // exact.AppendOperand replaced a column of type t. typeOf returns the type of a node that is a
 // column, and otherwise nil.
 func (a *analysis) needsColumn(t *catalog.Type, use operandUse, typeOf func(parse.Node) *catalog.Type) bool {
-	hasFixedScale := t.Length > 0 && (t.Kind == value.KindFloat || t.Kind == value.KindDouble)
 	mayBeMariaDBJSON := a.b.env.Mode.MariaDB && t.Base == "longtext" && t.Collation == "utf8mb4_bin"
 	switch {
-	case use.setsScale, use.isConverted, use.isEmbedded && mayBeMariaDBJSON:
+	case use.setsScale, use.isConverted:
+		return true
+	case use.reader == plan.ReadAsElement && mayBeMariaDBJSON: // it quotes a constant, but no column
 		return true
 	case t.Kind == value.KindFloat && use.mayBeInteger:
 		return true
@@ -366,10 +348,10 @@ func (a *analysis) needsColumn(t *catalog.Type, use operandUse, typeOf func(pars
 		return use.kind == anyUse
 	case use.kind == comparedUse:
 		// A server compares FLOAT(M,D) only up to its last decimal.
-		return hasFixedScale && t.Kind == value.KindFloat
+		return hasFixedScale(t) && t.Kind == value.KindFloat
 	case use.kind == numberUse:
 		return false
-	case hasFixedScale, t.Zerofill, t.Kind == value.KindBit:
+	case hasFixedScale(t), t.Zerofill, t.Kind == value.KindBit:
 		return true // no constant has the same text
 	case use.kind == copiedUse, t.Collation == "":
 		return false
@@ -384,6 +366,11 @@ func (a *analysis) needsColumn(t *catalog.Type, use operandUse, typeOf func(pars
 		return !meetsOtherCollation
 	})
 	return meetsOtherCollation
+}
+
+// hasFixedScale reports whether t is FLOAT(M,D) or DOUBLE(M,D).
+func hasFixedScale(t *catalog.Type) bool {
+	return t.Length > 0 && (t.Kind == value.KindFloat || t.Kind == value.KindDouble)
 }
 
 // columnType returns the type of a node that is a column of a known type, and otherwise nil.

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -32,16 +31,11 @@ func (m *modifier) planDeletion(t *dmlTarget, out *plan.ModifyTarget) {
 	if !hasRemoteChildren {
 		return
 	}
-	// A server keeps what the trigger has done for a row that it skips. The gateway undoes it.
 	usesTables := func(x catalog.Trigger) bool {
 		db, anyTable := m.b.env.Catalog.Database(t.Table.Database.Name), func(*catalog.Table) bool { return true }
 		return x.Event == "DELETE" && x.Timing == "BEFORE" && m.b.env.Props().TriggerMayUse(db, x, anyTable)
 	}
-	if m.op.Ignore && slices.ContainsFunc(t.Def.Triggers, usesTables) {
-		m.err = errcode.New(errcode.Unsupported,
-			"DELETE IGNORE with a foreign key across shards and a BEFORE DELETE trigger that uses tables",
-			"leave out IGNORE, and select only the rows without children")
-	}
+	out.CannotSkip = m.op.Ignore && slices.ContainsFunc(t.Def.Triggers, usesTables)
 	// If only local keys are active, the shards do as one server would, provided that they get the
 	// rows in order. A survey then only saves a statement for each row.
 	if len(m.Root.OrderBy) > 0 && slices.ContainsFunc(d.keys, isActive) {

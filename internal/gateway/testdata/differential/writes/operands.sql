@@ -44,7 +44,8 @@ INSERT INTO copy (id, origin) VALUES (4, 1), (1, 4)
 @mysql @undone copy UPDATE copy SET at = (SELECT tm FROM origin WHERE id = copy.origin)
 
 # The decimals of a number that is stored as text.
-@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.v = o.at + 0
+@refused UPDATE copy c JOIN origin o ON o.id = c.origin SET c.v = o.at + 0
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.v = CAST(o.at + 0 AS CHAR)
 @undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.d = ROUND(c.de, o.i), c.v = CONCAT(ROUND(o.de, o.i))
 @refused UPDATE copy c JOIN origin o ON o.id = c.origin SET c.v = ROUND(c.de, o.i)
 @refused INSERT INTO copy (id, origin, n) VALUES (2, 1, 1) ON DUPLICATE KEY UPDATE v = CONCAT(ROUND(de, VALUES(n))), origin = 7
@@ -91,10 +92,27 @@ INSERT INTO odd_copy (id, odd) VALUES (4, 1), (1, 4)
 @refused UPDATE odd_copy c SET v = JSON_UNQUOTE((SELECT fixed FROM odd WHERE id = c.odd))
 @mariadb @refused UPDATE copy c JOIN (SELECT id, CAST(de AS FLOAT) AS f FROM origin) o ON o.id = c.origin SET c.v = o.f
 @refused UPDATE odd_copy c JOIN odd o ON o.id = c.odd SET c.v = ~o.f
-@undone odd_copy INSERT INTO odd_copy (id) SELECT id FROM odd o ON DUPLICATE KEY UPDATE n = o.f | 0
+@refused INSERT INTO odd_copy (id) SELECT id FROM odd o ON DUPLICATE KEY UPDATE n = o.f | 0
 @mysql @undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.n = GREATEST(o.e, o.bi)
 @refused UPDATE copy c JOIN (SELECT id, +e AS e FROM origin) o ON o.id = c.origin SET c.n = o.e
 @refused UPDATE odd_copy c JOIN odd o ON o.id = c.odd SET c.b = -o.day WHERE o.id = 4
 @mariadb @refused UPDATE copy c JOIN (SELECT id, ROUND(d, 1) AS d FROM origin) o ON o.id = c.origin SET c.t = o.d
-@undone odd_copy INSERT INTO odd_copy (id, flags) VALUES (1, 'b') ON DUPLICATE KEY UPDATE v = VALUES(flags) / 3, n = 1 | VALUES(flags), id = 9
+@refused INSERT INTO odd_copy (id, flags) VALUES (1, 'b') ON DUPLICATE KEY UPDATE v = VALUES(flags) / 3, id = 9
+@undone odd_copy INSERT INTO odd_copy (id, flags) VALUES (1, 'b') ON DUPLICATE KEY UPDATE n = 1 | VALUES(flags), id = 9
 @undone copy INSERT INTO copy (id, origin) VALUES (2, 1) ON DUPLICATE KEY UPDATE n = CAST(VALUES(d) AS TIME), origin = 7
+@refused INSERT INTO odd_copy (id, b) VALUES (1, 18446744073709551615) ON DUPLICATE KEY UPDATE v = -VALUES(b), id = 9
+@refused INSERT INTO odd_copy (id) SELECT id FROM odd o ON DUPLICATE KEY UPDATE v = -o.u
+@refused UPDATE copy c JOIN origin o ON o.id = c.origin STRAIGHT_JOIN odd ON odd.id = o.id SET c.n = c.n + 0, c.de = c.n + o.e + odd.u
+
+# What applications commonly write must stay allowed.
+SET sql_mode = DEFAULT
+@undone copy INSERT INTO copy (id, origin, n, de) VALUES (2, 1, -4, 0.5) ON DUPLICATE KEY UPDATE n = n + VALUES(n), de = ROUND((de * n + VALUES(de)) / (n + 2), 4), d = -VALUES(n), origin = 7
+@undone copy INSERT INTO copy (id, origin, at, v) VALUES (2, 1, '2020-01-02', 'x') ON DUPLICATE KEY UPDATE v = IF(at IS NULL OR VALUES(at) > at, VALUES(v), v), at = GREATEST(COALESCE(at, VALUES(at)), VALUES(at)), origin = 7
+@undone copy INSERT INTO copy (id, origin, v) VALUES (2, 1, '') ON DUPLICATE KEY UPDATE v = COALESCE(NULLIF(VALUES(v), ''), v), t = CONCAT_WS(',', t, LOWER(TRIM(VALUES(v)))), origin = 7
+@undone copy INSERT INTO copy (id, origin, n, v) VALUES (2, 1, 5, 'x') ON DUPLICATE KEY UPDATE n = LEAST(n + VALUES(n), 100), d = CASE WHEN VALUES(v) <> v AND VALUES(v) LIKE 'x%' AND VALUES(n) IN (4, 5) THEN GREATEST(0, n - VALUES(n)) + 1 END, origin = 7
+@undone copy INSERT INTO copy (id, origin, n, at) VALUES (2, 1, 5, '2020-01-02') ON DUPLICATE KEY UPDATE at = VALUES(at) + INTERVAL VALUES(n) DAY, n = IF(DATEDIFF(VALUES(at), at) < 2 AND LENGTH(VALUES(v)) > 0, n + 1, 1), origin = 7
+@undone copy INSERT INTO copy (id, origin, j) VALUES (2, 1, '{"b": 2}') ON DUPLICATE KEY UPDATE j = JSON_MERGE_PATCH(COALESCE(j, '{}'), VALUES(j)), origin = 7
+
+# Strict mode rejects what a query only warns of.
+@mysql @undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.n = CAST(o.j AS SIGNED)
+@mariadb @undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.v = JSON_EXTRACT(o.bi, '$.a')

@@ -1,0 +1,257 @@
+package planner
+
+import (
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+)
+
+// This file lists the operators and functions within which a constant may replace a value from
+// another shard. The executor has the types that each plan.Reader accepts. TestOperands in package
+// gateway compares both lists with a server, and needs a template for each new entry.
+
+// readerOfOperator has the way in which each listed binary operator reads its operands.
+var readerOfOperator = byName(map[plan.Reader][]string{
+	plan.ReadAsCondition: {"AND", "OR", "XOR"},
+	plan.ReadAsNumber:    {"+", "-", "*", "/", "DIV", "MOD"},
+	plan.ReadAsBits:      {"|", "&", "^", "<<", ">>"},
+	plan.ReadToCompare:   {"=", "<=>", "<>", "<", "<=", ">", ">="},
+	plan.ReadAsString:    {"LIKE", "NOT LIKE", "||"},
+	plan.ReadAsDocument:  {"->", "->>"},
+})
+
+// readerOfFunction has the listed functions that read all their arguments in one way.
+var readerOfFunction = byName(map[plan.Reader][]string{
+	plan.ReadAsNumber: {
+		"ABS", "SIGN", "ROUND", "TRUNCATE", "FLOOR", "CEIL", "CEILING", "MOD", "SQRT", "POW", "POWER", "EXP", "LN",
+	},
+	plan.ReadToCompare: {"NULLIF"},
+	plan.ReadToRank:    {"GREATEST", "LEAST"},
+	plan.ReadAsString: {
+		"CONCAT", "CONCAT_WS", "UPPER", "LOWER", "TRIM", "LTRIM", "RTRIM", "REPLACE", "LENGTH", "CHAR_LENGTH",
+		"INSTR", "FIND_IN_SET", "MD5", "SHA1",
+	},
+	plan.ReadAsDate: {"DATE", "YEAR", "MONTH", "DAY", "DATEDIFF", "TIMESTAMPDIFF", "UNIX_TIMESTAMP"},
+	plan.ReadAsDocument: {
+		"JSON_EXTRACT", "JSON_UNQUOTE", "JSON_MERGE_PATCH", "JSON_MERGE_PRESERVE", "JSON_REMOVE", "JSON_CONTAINS",
+		"JSON_LENGTH",
+	},
+	plan.ReadAsElement: {"JSON_ARRAY", "JSON_OBJECT"},
+	plan.ReadToConvert: {"CAST", "CONVERT"},
+})
+
+// readersOfArguments has the other listed functions. The last reader also applies to any further
+// arguments.
+var readersOfArguments = map[string][]plan.Reader{
+	"LEFT":              {plan.ReadAsString, plan.ReadAsCount},
+	"RIGHT":             {plan.ReadAsString, plan.ReadAsCount},
+	"SUBSTR":            {plan.ReadAsString, plan.ReadAsCount},
+	"SUBSTRING":         {plan.ReadAsString, plan.ReadAsCount},
+	"SUBSTRING_INDEX":   {plan.ReadAsString, plan.ReadAsString, plan.ReadAsCount},
+	"LOCATE":            {plan.ReadAsString, plan.ReadAsString, plan.ReadAsCount},
+	"LPAD":              {plan.ReadAsString, plan.ReadAsCount, plan.ReadAsString},
+	"RPAD":              {plan.ReadAsString, plan.ReadAsCount, plan.ReadAsString},
+	"SHA2":              {plan.ReadAsString, plan.ReadAsCount},
+	"FROM_UNIXTIME":     {plan.ReadAsCount, plan.ReadAsString},
+	"DATE_ADD":          {plan.ReadAsDate, plan.ReadAsCount},
+	"DATE_SUB":          {plan.ReadAsDate, plan.ReadAsCount},
+	"DATE_FORMAT":       {plan.ReadAsDate, plan.ReadAsString},
+	"JSON_SET":          {plan.ReadAsDocument, plan.ReadAsElement},
+	"JSON_INSERT":       {plan.ReadAsDocument, plan.ReadAsElement},
+	"JSON_REPLACE":      {plan.ReadAsDocument, plan.ReadAsElement},
+	"JSON_ARRAY_APPEND": {plan.ReadAsDocument, plan.ReadAsElement},
+	"JSON_ARRAY_INSERT": {plan.ReadAsDocument, plan.ReadAsElement},
+}
+
+func byName(names map[plan.Reader][]string) map[string]plan.Reader {
+	readers := map[string]plan.Reader{}
+	for reader, list := range names {
+		for _, name := range list {
+			readers[name] = reader
+		}
+	}
+	return readers
+}
+
+// readers returns how each part of an assigned value is read. The result of a listed construct can
+// still be a constant, so every part of an unlisted one is plan.ReadOtherwise, however deep it is.
+// isNumber and typeOf are as for operandUses.
+func (a *analysis) readers(
+	assigned parse.Expr, isNumber func(parse.Expr) bool, typeOf func(parse.Node) *catalog.Type,
+) map[parse.Node]plan.Reader {
+	readers := map[parse.Node]plan.Reader{assigned: plan.ReadToStore}
+	// A server converts a constant to such a character set where it would reject a column.
+	hasWideText := false
+	a.b.walk(assigned, func(n parse.Node) bool {
+		hasWideText = hasWideText || isWideText(typeOf(n))
+		return !hasWideText
+	})
+	if hasWideText {
+		return readers
+	}
+	mark := func(reader plan.Reader, operands ...parse.Expr) {
+		for _, e := range operands {
+			readers[e] = reader
+		}
+	}
+	// The walk visits an expression before its operands.
+	a.b.walk(assigned, func(n parse.Node) bool {
+		e, isExpr := n.(parse.Expr)
+		own := readers[n]
+		if !isExpr || own == plan.ReadOtherwise {
+			return false
+		}
+		a.markOperands(e, func(reader plan.Reader, operands ...parse.Expr) {
+			// Only the NULL that replaces a plain column has a character set for COLLATE to check.
+			_, isCollate := e.(*parse.Collate)
+			switch {
+			case isCollate && typeOf(semantics.Unparen(operands[0])) == nil:
+			case !mayCompute(own, reader, a.yieldsNumber(e, isNumber)):
+			case reader == plan.ReadToCompare, reader == plan.ReadToRank:
+				mark(comparingReader(reader, operands, isNumber, typeOf), operands...)
+			default:
+				mark(reader, operands...)
+			}
+		})
+		if isNullTest(e) {
+			mark(plan.ReadForNull, conditionsOf(e)...)
+		} else {
+			mark(plan.ReadAsCondition, conditionsOf(e)...)
+		}
+		// A server drops a plus sign, and then copies its column by special rules.
+		_, isPlus := e.(*parse.Unary)
+		if chosen := chosenOperands(e); !isPlus && !mixesAddresses(chosen, typeOf) {
+			mark(own, chosen...)
+		}
+		return true
+	})
+	return readers
+}
+
+// yieldsNumber is like isNumber, but also knows the results of arithmetic on the new row's values.
+func (a *analysis) yieldsNumber(e parse.Expr, isNumber func(parse.Expr) bool) bool {
+	a.Meter.Work(1)
+	if isNumber(e) {
+		return true
+	}
+	yieldsNumber := func(operand parse.Expr) bool { return a.yieldsNumber(operand, isNumber) }
+	if chosen := chosenOperands(e); len(chosen) > 0 {
+		return !slices.ContainsFunc(chosen, func(operand parse.Expr) bool { return !yieldsNumber(operand) })
+	}
+	operands := arithmeticOperands(e, yieldsNumber)
+	return len(operands) > 0 && !slices.ContainsFunc(operands, isInterval)
+}
+
+// mayCompute reports whether outer may read an expression that reads constants with inner. The
+// expression must have the kind of type that outer expects, because a server converts a constant
+// expression in another way than a varying one, and drops its warnings.
+func mayCompute(outer, inner plan.Reader, isNumber bool) bool {
+	// The negation of a negative integer is a DECIMAL if it is constant, and so does not overflow.
+	if inner == plan.ReadToNegate {
+		return outer == plan.ReadToStore
+	}
+	isOneOf := func(readers ...plan.Reader) bool { return slices.Contains(readers, inner) }
+	switch outer {
+	case plan.ReadAsNumber, plan.ReadToNegate, plan.ReadAsBits, plan.ReadAsCount, plan.ReadAsCondition,
+		plan.ReadBesideNumber:
+		return isNumber || isOneOf(plan.ReadAsNumber, plan.ReadAsBits, plan.ReadToCompare, plan.ReadAsArgument)
+	case plan.ReadAsDate, plan.ReadBesideTime:
+		return !isNumber && isOneOf(plan.ReadAsDate, plan.ReadAsCount, plan.ReadToRank)
+	case plan.ReadAsDocument:
+		return !isNumber && isOneOf(plan.ReadAsDocument, plan.ReadAsElement, plan.ReadAsString)
+	}
+	return true
+}
+
+// comparingReader returns the reader for operands that are compared with each other. It is general
+// unless one of them decides the type of the comparison.
+func comparingReader(
+	general plan.Reader, operands []parse.Expr,
+	isNumber func(parse.Expr) bool, typeOf func(parse.Node) *catalog.Type,
+) plan.Reader {
+	hasNumber := slices.ContainsFunc(operands, isNumber)
+	hasTime := slices.ContainsFunc(operands, func(e parse.Expr) bool {
+		return semantics.Classify(typeOf(semantics.Unparen(e))).Class == semantics.Temporal
+	})
+	switch {
+	case hasNumber && hasTime, mixesAddresses(operands, typeOf):
+		return plan.ReadOtherwise
+	case hasNumber:
+		return plan.ReadBesideNumber
+	case hasTime:
+		return plan.ReadBesideTime
+	}
+	return general
+}
+
+// mixesAddresses reports whether operands has both a column of MariaDB's UUID, INET4 or INET6 and
+// one of another type.
+func mixesAddresses(operands []parse.Expr, typeOf func(parse.Node) *catalog.Type) bool {
+	var hasAddress, hasOther bool
+	for _, e := range operands {
+		if t := typeOf(semantics.Unparen(e)); t != nil {
+			hasAddress, hasOther = hasAddress || t.Kind == value.KindNull, hasOther || t.Kind != value.KindNull
+		}
+	}
+	return hasAddress && hasOther
+}
+
+// isWideText reports whether t, which may be nil, has a character set that does not extend ASCII.
+func isWideText(t *catalog.Type) bool {
+	return t != nil && slices.Contains([]string{"ucs2", "utf16", "utf16le", "utf32"}, t.Charset)
+}
+
+func isNullTest(e parse.Expr) bool {
+	switch x := e.(type) {
+	case *parse.IsExpr:
+		return x.What == "NULL"
+	case *parse.FuncCall:
+		return x.Name == "ISNULL"
+	}
+	return false
+}
+
+// markOperands calls mark for the operands from which n computes its result, if n is listed.
+func (a *analysis) markOperands(n parse.Node, mark func(plan.Reader, ...parse.Expr)) {
+	switch x := n.(type) {
+	case *parse.Unary:
+		mark(map[string]plan.Reader{"-": plan.ReadToNegate, "~": plan.ReadAsBits}[x.Op], x.Expr)
+	case *parse.Binary:
+		if isInterval(x.Left) || isInterval(x.Right) {
+			mark(plan.ReadAsDate, x.Left, x.Right)
+		} else {
+			mark(readerOfOperator[x.Op], x.Left, x.Right)
+		}
+	case *parse.Interval:
+		mark(plan.ReadAsCount, x.Expr)
+	case *parse.Collate:
+		mark(plan.ReadAsString, x.Expr)
+	case *parse.Between, *parse.InExpr:
+		mark(plan.ReadToCompare, matchedOperands(n)...)
+	case *parse.CaseExpr:
+		if x.Operand != nil {
+			compared := []parse.Expr{x.Operand}
+			for _, when := range x.Whens {
+				compared = append(compared, when.Cond)
+			}
+			mark(plan.ReadToCompare, compared...)
+		}
+	case *parse.FuncCall:
+		if props.IsStored(x, a.b.env.Mode) { // a server stores each argument in a typed parameter
+			mark(plan.ReadAsArgument, x.Args...)
+		} else if x.CastType == "JSON" {
+			mark(plan.ReadAsElement, x.Args...)
+		} else if readers := readersOfArguments[x.Name]; readers != nil {
+			for i, argument := range x.Args {
+				mark(readers[min(i, len(readers)-1)], argument)
+			}
+		} else {
+			mark(readerOfFunction[x.Name], x.Args...)
+		}
+	}
+}
