@@ -92,6 +92,7 @@ var operandColumns = map[string]operandColumn{
 	"bi":       {"VARBINARY(20)", [3]string{"x'41ff'", "'12'", "'b'"}},
 	"bi_fixed": {"BINARY(3)", [3]string{"'A'", "'12'", "''"}},
 	"j":        {"JSON", [3]string{`'{"a": 1.50, "b": "x"}'`, `'"b"'`, "'2.5'"}},
+	"g":        {"POINT", [3]string{"POINT(1, 2)", "POINT(0, 0)", "NULL"}},
 	"j_scalar": {"JSON", [3]string{"'true'", "'null'", "'2'"}},
 }
 
@@ -121,6 +122,7 @@ var operandTemplates = strings.Split(
 		"? = ?;? <=> ?;? <> ?;? < ?;? >= ?;? IN (?, ?);? BETWEEN ? AND ?;? LIKE ?;? IS NULL;? IS TRUE;ISNULL(?);"+
 		"IF(?, ?, ?);IF(1, ?, ?);IF(0, ?, ?);IFNULL(?, ?);COALESCE(?, ?);COALESCE(?);CASE WHEN ? THEN ? END;"+
 		"CASE ? WHEN ? THEN 1 ELSE 0 END;GREATEST(?, ?);LEAST(?, ?);NULLIF(?, ?);"+
+		"(?, ?) < (?, ?);(SELECT MAX(id) FROM source AS other WHERE other.i = ?);"+
 		"ABS(?);SIGN(?);ROUND(?);ROUND(?, 1);ROUND(?, ?);TRUNCATE(?, 1);FLOOR(?);CEIL(?);MOD(?, ?);SQRT(?);POW(?, 2);"+
 		"EXP(?);LN(?);FROM_UNIXTIME(?);"+
 		"CONCAT(?);CONCAT(?, ?);CONCAT_WS(',', ?, ?);UPPER(?);LOWER(?);TRIM(?);LTRIM(?);RTRIM(?);REPLACE(?, ?, ?);"+

@@ -78,15 +78,17 @@ func (j smallJoins) shapes(t *testing.T) {
 			"SELECT i.s, COUNT(o.s)"+from+"GROUP BY i.s ORDER BY 1", "SELECT COUNT(*), AVG(i.v)"+from,
 			"SELECT DISTINCT i.s"+from+"ORDER BY 1", "SELECT o.n, CONCAT(i.s, o.s)"+from+"ORDER BY o.n LIMIT 2")
 	}
-	queries = append(queries, "SELECT k FROM item WHERE k IN (SELECT ref FROM orders WHERE customer_id = 1) ORDER BY k",
-		"SELECT k FROM item WHERE k NOT IN (SELECT ref FROM orders WHERE customer_id = 1)",
-		"SELECT k FROM item WHERE NOT EXISTS (SELECT 1 FROM orders WHERE ref = k) ORDER BY k",
+	queries = append(queries, "SELECT k FROM item WHERE NOT EXISTS (SELECT 1 FROM orders WHERE ref = k) ORDER BY k",
 		"SELECT o.n / (i.k - o.ref)"+smallJoin)
 	w := j.twin(t)
 	const write = "COMMIT; BEGIN; UPDATE item SET v = v + 1"
 	for _, step := range []string{"START TRANSACTION READ ONLY", write, "ROLLBACK"} {
 		w.exec(step)
 		j.same(w, false, queries...)
+		// MySQL can lose conditions of such a subquery if it reads a derived table.
+		j.same(w, j.flavor == servers.MySQL,
+			"SELECT k FROM item WHERE k IN (SELECT ref FROM orders WHERE customer_id = 1) ORDER BY k",
+			"SELECT k FROM item WHERE k NOT IN (SELECT ref FROM orders WHERE customer_id = 1)")
 	}
 	w.same("SELECT i.k, SUM(o.n) - i.v AS v"+smallJoin+"GROUP BY i.k HAVING v < -5",
 		"SELECT i.k, i.v AS w, COUNT(*) AS v"+smallJoin+"GROUP BY i.k HAVING (SELECT v) = 2")

@@ -5,6 +5,7 @@ import (
 	"math"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -81,15 +82,16 @@ var readable = map[plan.Reader]struct {
 	plan.ReadToStore:     {anyGroup, "storing"}, // storable decides
 	plan.ReadForNull:     {anyGroup, "testing"},
 	plan.ReadAsCondition: {numbers | bits | years | texts, "testing the truth of"},
-	plan.ReadAsNumber:    {numbers | years | texts, "computing with"},
+	plan.ReadAsNumber:    {numbers | years | texts | documents, "computing with"},
 	plan.ReadToNegate:    {numbers, "negating"},
 	plan.ReadAsBits:      {integers | bits | members, "a bit operation on"},
 	plan.ReadAsCount:     {integers, "counting with"},
-	plan.ReadToCompare:   {anyStrings | temporals | members | documents | addresses | numbers, "comparing"},
+	plan.ReadToCompare:   {anyGroup &^ (bits | years), "comparing"},
 	plan.ReadToRank:      {anyStrings | temporals | numbers, "GREATEST or LEAST of"},
 	// MariaDB takes a BIT(64) for signed if it compares it with a DOUBLE.
 	plan.ReadBesideNumber: {numbers | shortBits | years | members, "comparing a number with"},
-	plan.ReadBesideTime:   {temporals, "comparing a date or time with"},
+	plan.ReadBesideDate:   {temporals | texts, "comparing a date with"},
+	plan.ReadBesideTime:   {temporals, "comparing a time with"},
 	plan.ReadAsString:     {anyStrings | temporals | members | years | numbers, "a string function of"},
 	plan.ReadAsDate:       {dates, "a date function of"},
 	plan.ReadAsDocument:   {documents | texts, "a JSON function of"},
@@ -135,8 +137,12 @@ func checkConstant(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded 
 	mayBePrinted := to.in(anyStrings|members) && use.Role != plan.RoleNumber
 	hidesFraction := from.in(decimals|temporals) && source.Scale > 0 && !use.ShowsFraction
 	isComputedNegative := from == integers && !use.IsPlain && bytes.ContainsRune(v, '-')
+	// A server gives the literal NULL in a derived table the type BINARY(0).
+	isUntypedNull := v == nil && source.Kind == value.KindBytes && source.Length == 0
 	var what string
 	switch {
+	case isUntypedNull && use.Reader != plan.ReadOtherwise:
+		return nil
 	case !from.in(readable[use.Reader].groups):
 		what = readable[use.Reader].action + " a value of this type"
 	case from == floats && use.Role == plan.RoleOperand: // its text would have other digits
@@ -145,7 +151,7 @@ func checkConstant(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded 
 		what = "negating an integer of this size" // only a column would be out of range
 	case mayBePrinted && use.MayBeParsed && from.in(anyStrings|members|documents):
 		what = "storing as text the result of this function of a string"
-	case v == nil && from != addresses: // MariaDB checks the type of an address even if it is NULL
+	case v == nil && !from.in(addresses|spatials): // MariaDB checks these types even for NULL
 		return nil
 	case reachesColumn && to != 0 && !isStorable(use, source):
 		what = "storing a value of this type in a column of type " + use.Target.Base
@@ -153,6 +159,10 @@ func checkConstant(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded 
 		what = "storing a computed negative number in a BIT column"
 	case mayBePrinted && hidesFraction:
 		what = "storing as text a fraction that this function computes"
+	case use.Reader == plan.ReadBesideDate && from.in(texts) && !isDateText(v):
+		what = "comparing a date with a string that is not in the form YYYY-MM-DD hh:mm:ss"
+	case use.Reader == plan.ReadBesideNumber && from.in(floats|doubles) && skipsIntegers(v):
+		what = "comparing a floating-point number of this size"
 	default:
 		what = specialValue(use, v, source, isEncoded)
 	}
@@ -160,6 +170,22 @@ func checkConstant(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded 
 		return nil
 	}
 	return errNoConstant(what)
+}
+
+// isDateText reports whether v is a valid date, with or without a time, as a server prints it.
+func isDateText(v []byte) bool {
+	_, dateErr := time.Parse(time.DateOnly, string(v))
+	_, timeErr := time.Parse(time.DateTime, string(v))
+	hasMicroseconds := len(v) <= len(time.DateTime+".000000") && !bytes.ContainsRune(v, ',')
+	return dateErr == nil || timeErr == nil && hasMicroseconds
+}
+
+// skipsIntegers reports whether v is so large that a DOUBLE cannot tell neighboring integers apart.
+// A server compares a BIGINT column with such a constant exactly, but not with such a column.
+func skipsIntegers(v []byte) bool {
+	text, _ := exact.Scalar(v) // an error leaves no text to parse
+	x, err := strconv.ParseFloat(string(text), 64)
+	return err != nil || math.Abs(x) >= 1<<53
 }
 
 func errNoConstant(what string) error {

@@ -39,17 +39,11 @@ func (d *Decomposition) IsPlainJoin() bool {
 		all(d.Blocks, isPlainBlock) &&
 		all(d.ungrouped(root), root.determines) &&
 		d.usesBytesPlainly()
-	conditions := d.conditions()
 	d.Walk(d.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
 		if d.Omits(u, n) {
 			return false
 		}
 		switch x := n.(type) {
-		case *parse.InExpr:
-			// If it must tell NULL from false, MySQL 8.4 searches a derived table through an index,
-			// and can omit the subquery's other conditions.
-			ignoresNull := !x.Not && conditions[x]
-			isPlain = isPlain && (x.Query == nil || ignoresNull)
 		case parse.Query:
 			_, isSelect := x.(*parse.SelectStmt)
 			isPlain = isPlain && isSelect
@@ -63,20 +57,17 @@ func (d *Decomposition) IsPlainJoin() bool {
 	return isPlain
 }
 
-// conditions returns the expressions that each must be true for a row of a WHERE or ON clause.
-func (d *Decomposition) conditions() map[parse.Node]bool {
-	conditions := map[parse.Node]bool{}
-	for _, b := range d.Blocks {
-		if d.inside[b] {
-			continue
+// HasInSubquery reports whether the final query has an IN or NOT IN with a subquery.
+func (d *Decomposition) HasInSubquery() (found bool) {
+	d.Walk(d.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
+		if d.Omits(u, n) {
+			return false
 		}
-		d.Selects[b].Join.Each(func(j *Join) {
-			for _, cond := range j.Conds {
-				conditions[cond.Node] = true
-			}
-		})
-	}
-	return conditions
+		x, isIn := n.(*parse.InExpr)
+		found = found || isIn && x.Query != nil
+		return !found
+	})
+	return found
 }
 
 // usesBytesPlainly reports whether the final query only returns, counts, sorts and groups its

@@ -127,7 +127,8 @@ const (
 	ReadToCompare                  // by a comparison or NULLIF
 	ReadToRank                     // by GREATEST or LEAST
 	ReadBesideNumber               // instead of those two, if an operand is a number
-	ReadBesideTime                 // or else, if an operand is a date or time
+	ReadBesideDate                 // or else, if an operand is a date
+	ReadBesideTime                 // or else, if an operand is a TIME
 	ReadAsString                   // by a string function
 	ReadAsDate                     // by a date function
 	ReadAsDocument                 // as the JSON document or path of a function

@@ -78,13 +78,21 @@ func byName(names map[plan.Reader][]string) map[string]plan.Reader {
 	return readers
 }
 
+// readerFinder determines the readers of one assigned value.
+type readerFinder struct {
+	*analysis
+	isNumber func(parse.Expr) bool
+	typeOf   func(parse.Node) *catalog.Type
+	readers  map[parse.Node]plan.Reader
+}
+
 // readers returns how each part of an assigned value is read. The result of a listed construct can
 // still be a constant, so every part of an unlisted one is plan.ReadOtherwise, however deep it is.
 // isNumber and typeOf are as for operandUses.
 func (a *analysis) readers(
 	assigned parse.Expr, isNumber func(parse.Expr) bool, typeOf func(parse.Node) *catalog.Type,
 ) map[parse.Node]plan.Reader {
-	readers := map[parse.Node]plan.Reader{assigned: plan.ReadToStore}
+	f := readerFinder{a, isNumber, typeOf, map[parse.Node]plan.Reader{assigned: plan.ReadToStore}}
 	// A server converts a constant to such a character set where it would reject a column.
 	hasWideText := false
 	a.b.walk(assigned, func(n parse.Node) bool {
@@ -92,101 +100,153 @@ func (a *analysis) readers(
 		return !hasWideText
 	})
 	if hasWideText {
-		return readers
-	}
-	mark := func(reader plan.Reader, operands ...parse.Expr) {
-		for _, e := range operands {
-			readers[e] = reader
-		}
+		return f.readers
 	}
 	// The walk visits an expression before its operands.
 	a.b.walk(assigned, func(n parse.Node) bool {
-		e, isExpr := n.(parse.Expr)
-		own := readers[n]
-		if !isExpr || own == plan.ReadOtherwise {
-			return false
-		}
-		a.markOperands(e, func(reader plan.Reader, operands ...parse.Expr) {
-			// Only the NULL that replaces a plain column has a character set for COLLATE to check.
-			_, isCollate := e.(*parse.Collate)
-			switch {
-			case isCollate && typeOf(semantics.Unparen(operands[0])) == nil:
-			case !mayCompute(own, reader, a.yieldsNumber(e, isNumber)):
-			case reader == plan.ReadToCompare, reader == plan.ReadToRank:
-				mark(comparingReader(reader, operands, isNumber, typeOf), operands...)
-			default:
-				mark(reader, operands...)
-			}
-		})
-		if isNullTest(e) {
-			mark(plan.ReadForNull, conditionsOf(e)...)
-		} else {
-			mark(plan.ReadAsCondition, conditionsOf(e)...)
-		}
-		// A server drops a plus sign, and then copies its column by special rules.
-		_, isPlus := e.(*parse.Unary)
-		if chosen := chosenOperands(e); !isPlus && !mixesAddresses(chosen, typeOf) {
-			mark(own, chosen...)
+		if e, ok := n.(parse.Expr); ok && f.readers[e] != plan.ReadOtherwise {
+			f.visit(e)
 		}
 		return true
 	})
-	return readers
+	return f.readers
 }
 
-// yieldsNumber is like isNumber, but also knows the results of arithmetic on the new row's values.
-func (a *analysis) yieldsNumber(e parse.Expr, isNumber func(parse.Expr) bool) bool {
-	a.Meter.Work(1)
-	if isNumber(e) {
+func (f readerFinder) mark(reader plan.Reader, operands ...parse.Expr) {
+	for _, e := range operands {
+		f.readers[e] = reader
+	}
+}
+
+// visit marks the operands of e, whose own reader is known.
+func (f readerFinder) visit(e parse.Expr) {
+	own := f.readers[e]
+	f.markOperands(e, func(reader plan.Reader, operands ...parse.Expr) {
+		if len(operands) == 0 { // a function without arguments
+			return
+		}
+		// Only the NULL that replaces a plain column has a character set for COLLATE to check.
+		_, isCollate := e.(*parse.Collate)
+		switch {
+		case isCollate && f.typeOf(semantics.Unparen(operands[0])) == nil:
+		case !mayCompute(own, reader, f.yieldsNumber(e), isCastToDate(e)):
+		case reader == plan.ReadToCompare, reader == plan.ReadToRank:
+			f.markCompared(reader, operands)
+		default:
+			f.mark(reader, operands...)
+		}
+	})
+	if isNullTest(e) {
+		f.mark(plan.ReadForNull, conditionsOf(e)...)
+	} else {
+		f.mark(plan.ReadAsCondition, conditionsOf(e)...)
+	}
+	f.mark(plan.ReadAsCondition, subqueryFilter(e)...)
+	// A server drops a plus sign, and then copies its column by special rules.
+	_, isPlus := e.(*parse.Unary)
+	if chosen := chosenOperands(e); !isPlus && !mixesAddresses(chosen, f.typeOf) {
+		f.mark(own, chosen...)
+	}
+}
+
+// markCompared marks operands that are compared with each other. Their reader is general unless one
+// of them decides the type of the comparison.
+func (f readerFinder) markCompared(general plan.Reader, operands []parse.Expr) {
+	if first, ok := operands[0].(*parse.Tuple); ok {
+		for i := range first.Items {
+			var items []parse.Expr
+			for _, e := range operands {
+				row, ok := e.(*parse.Tuple)
+				if !ok || len(row.Items) != len(first.Items) { // a subquery, or an error
+					return
+				}
+				items = append(items, row.Items[i])
+			}
+			f.markCompared(general, items)
+		}
+		return
+	}
+	hasKind := func(kinds ...value.Kind) bool {
+		return slices.ContainsFunc(operands, func(e parse.Expr) bool {
+			t := f.typeOf(semantics.Unparen(e))
+			return t != nil && slices.Contains(kinds, t.Kind)
+		})
+	}
+	switch {
+	case mixesTimeAndNumber(operands, f.isNumber, f.typeOf), mixesAddresses(operands, f.typeOf):
+	case slices.ContainsFunc(operands, f.isNumber):
+		f.mark(plan.ReadBesideNumber, operands...)
+	case hasKind(value.KindTime):
+		f.mark(plan.ReadBesideTime, operands...)
+	case hasKind(value.KindDate, value.KindDateTime):
+		f.mark(plan.ReadBesideDate, operands...)
+	default:
+		f.mark(general, operands...)
+	}
+}
+
+// subqueryFilter returns the WHERE condition of a subquery that e is or searches, if there is one.
+func subqueryFilter(e parse.Expr) []parse.Expr {
+	var query parse.Query
+	switch x := e.(type) {
+	case *parse.Subquery:
+		query = x.Query
+	case *parse.InExpr:
+		query = x.Query
+	}
+	if block, ok := query.(*parse.SelectStmt); ok && block.Where != nil {
+		return []parse.Expr{block.Where}
+	}
+	return nil
+}
+
+func isCastToDate(e parse.Expr) bool {
+	call, ok := e.(*parse.FuncCall)
+	return ok && (call.CastType == "DATE" || call.CastType == "DATETIME")
+}
+
+// yieldsNumber is like isNumber, but also knows the results of functions of the new row's values.
+func (f readerFinder) yieldsNumber(e parse.Expr) bool {
+	f.Meter.Work(1)
+	if f.isNumber(e) {
 		return true
 	}
-	yieldsNumber := func(operand parse.Expr) bool { return a.yieldsNumber(operand, isNumber) }
-	if chosen := chosenOperands(e); len(chosen) > 0 {
-		return !slices.ContainsFunc(chosen, func(operand parse.Expr) bool { return !yieldsNumber(operand) })
+	if call, ok := e.(*parse.FuncCall); ok {
+		counting := []string{"UNIX_TIMESTAMP", "LOCATE", "INSTR", "FIND_IN_SET", "JSON_LENGTH", "JSON_CONTAINS"}
+		numeric := []string{"SIGNED", "UNSIGNED", "DECIMAL", "DOUBLE"}
+		if slices.Contains(counting, call.Name) || slices.Contains(numeric, call.CastType) {
+			return true
+		}
 	}
-	operands := arithmeticOperands(e, yieldsNumber)
+	if chosen := chosenOperands(e); len(chosen) > 0 {
+		return !slices.ContainsFunc(chosen, func(operand parse.Expr) bool { return !f.yieldsNumber(operand) })
+	}
+	operands := arithmeticOperands(e, f.yieldsNumber)
 	return len(operands) > 0 && !slices.ContainsFunc(operands, isInterval)
 }
 
 // mayCompute reports whether outer may read an expression that reads constants with inner. The
 // expression must have the kind of type that outer expects, because a server converts a constant
-// expression in another way than a varying one, and drops its warnings.
-func mayCompute(outer, inner plan.Reader, isNumber bool) bool {
+// expression in another way than a varying one, and drops its warnings. isNumber and isDate are
+// true if the expression is known to have such a type.
+func mayCompute(outer, inner plan.Reader, isNumber, isDate bool) bool {
 	// The negation of a negative integer is a DECIMAL if it is constant, and so does not overflow.
 	if inner == plan.ReadToNegate {
 		return outer == plan.ReadToStore
 	}
 	isOneOf := func(readers ...plan.Reader) bool { return slices.Contains(readers, inner) }
+	mayBeNumber := isNumber || isOneOf(plan.ReadAsNumber, plan.ReadAsBits, plan.ReadToCompare, plan.ReadAsArgument)
 	switch outer {
-	case plan.ReadAsNumber, plan.ReadToNegate, plan.ReadAsBits, plan.ReadAsCount, plan.ReadAsCondition,
-		plan.ReadBesideNumber:
-		return isNumber || isOneOf(plan.ReadAsNumber, plan.ReadAsBits, plan.ReadToCompare, plan.ReadAsArgument)
-	case plan.ReadAsDate, plan.ReadBesideTime:
-		return !isNumber && isOneOf(plan.ReadAsDate, plan.ReadAsCount, plan.ReadToRank)
+	case plan.ReadAsNumber:
+		return mayBeNumber || inner == plan.ReadAsDocument
+	case plan.ReadToNegate, plan.ReadAsBits, plan.ReadAsCount, plan.ReadAsCondition, plan.ReadBesideNumber:
+		return mayBeNumber
+	case plan.ReadAsDate, plan.ReadBesideDate, plan.ReadBesideTime:
+		return isDate || !isNumber && isOneOf(plan.ReadAsDate, plan.ReadAsCount, plan.ReadToRank)
 	case plan.ReadAsDocument:
 		return !isNumber && isOneOf(plan.ReadAsDocument, plan.ReadAsElement, plan.ReadAsString)
 	}
 	return true
-}
-
-// comparingReader returns the reader for operands that are compared with each other. It is general
-// unless one of them decides the type of the comparison.
-func comparingReader(
-	general plan.Reader, operands []parse.Expr,
-	isNumber func(parse.Expr) bool, typeOf func(parse.Node) *catalog.Type,
-) plan.Reader {
-	hasNumber := slices.ContainsFunc(operands, isNumber)
-	hasTime := slices.ContainsFunc(operands, func(e parse.Expr) bool {
-		return semantics.Classify(typeOf(semantics.Unparen(e))).Class == semantics.Temporal
-	})
-	switch {
-	case hasNumber && hasTime, mixesAddresses(operands, typeOf):
-		return plan.ReadOtherwise
-	case hasNumber:
-		return plan.ReadBesideNumber
-	case hasTime:
-		return plan.ReadBesideTime
-	}
-	return general
 }
 
 // mixesAddresses reports whether operands has both a column of MariaDB's UUID, INET4 or INET6 and
@@ -222,17 +282,24 @@ func (a *analysis) markOperands(n parse.Node, mark func(plan.Reader, ...parse.Ex
 	case *parse.Unary:
 		mark(map[string]plan.Reader{"-": plan.ReadToNegate, "~": plan.ReadAsBits}[x.Op], x.Expr)
 	case *parse.Binary:
-		if isInterval(x.Left) || isInterval(x.Right) {
+		rows, isSubquery := x.Right.(*parse.Subquery)
+		switch {
+		case isSubquery && (rows.Kind == "ANY" || rows.Kind == "ALL"): // as for IN
+		case isInterval(x.Left) || isInterval(x.Right):
 			mark(plan.ReadAsDate, x.Left, x.Right)
-		} else {
+		default:
 			mark(readerOfOperator[x.Op], x.Left, x.Right)
 		}
 	case *parse.Interval:
 		mark(plan.ReadAsCount, x.Expr)
 	case *parse.Collate:
 		mark(plan.ReadAsString, x.Expr)
-	case *parse.Between, *parse.InExpr:
+	case *parse.Between:
 		mark(plan.ReadToCompare, matchedOperands(n)...)
+	case *parse.InExpr:
+		if x.Query == nil { // a server would convert a constant to the type of the subquery's column
+			mark(plan.ReadToCompare, matchedOperands(n)...)
+		}
 	case *parse.CaseExpr:
 		if x.Operand != nil {
 			compared := []parse.Expr{x.Operand}

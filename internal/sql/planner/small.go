@@ -41,6 +41,11 @@ func (g *gatherer) inline() *plan.Inline {
 	if !qualifies {
 		return nil
 	}
+	// Unless it makes a semijoin of an IN, MySQL 8.4 searches the subquery's derived table through
+	// an index, and then omits the conditions that name only outer tables.
+	if !g.b.env.Mode.MariaDB && g.parts.HasInSubquery() {
+		return nil
+	}
 	onlyReturned := map[plan.Origin]bool{}
 	// Depending on its plan, MySQL itself sorts timestamps by their local time.
 	sortsAsPrinted := func(c *semantics.Column) bool {

@@ -112,6 +112,16 @@ SET sql_mode = DEFAULT
 @undone copy INSERT INTO copy (id, origin, n, v) VALUES (2, 1, 5, 'x') ON DUPLICATE KEY UPDATE n = LEAST(n + VALUES(n), 100), d = CASE WHEN VALUES(v) <> v AND VALUES(v) LIKE 'x%' AND VALUES(n) IN (4, 5) THEN GREATEST(0, n - VALUES(n)) + 1 END, origin = 7
 @undone copy INSERT INTO copy (id, origin, n, at) VALUES (2, 1, 5, '2020-01-02') ON DUPLICATE KEY UPDATE at = VALUES(at) + INTERVAL VALUES(n) DAY, n = IF(DATEDIFF(VALUES(at), at) < 2 AND LENGTH(VALUES(v)) > 0, n + 1, 1), origin = 7
 @undone copy INSERT INTO copy (id, origin, j) VALUES (2, 1, '{"b": 2}') ON DUPLICATE KEY UPDATE j = JSON_MERGE_PATCH(COALESCE(j, '{}'), VALUES(j)), origin = 7
+@undone copy INSERT INTO copy (id, origin, n, v) VALUES (2, 1, 5, 'x') ON DUPLICATE KEY UPDATE n = GREATEST(CAST(n AS SIGNED) - CAST(VALUES(n) AS SIGNED), 0), v = IF(LOCATE(VALUES(v), v) > 0, v, CONCAT(v, VALUES(v))), origin = 7
+@mysql @undone copy INSERT INTO copy (id, origin, n) VALUES (2, 1, 7) ON DUPLICATE KEY UPDATE d = IF((VALUES(n), VALUES(de)) > (n, de), 1, 2), n = (SELECT MAX(id) FROM origin WHERE i = VALUES(n)), origin = 7
+@mariadb @undone copy INSERT INTO copy (id, origin, n) VALUES (2, 1, 7) ON DUPLICATE KEY UPDATE d = IF((VALUE(n), VALUE(de)) > (n, de), 1, 2), n = (SELECT MAX(id) FROM origin WHERE i = VALUE(n)), origin = 7
+@undone copy INSERT INTO copy (id) SELECT id FROM (SELECT 1 AS id, '2020-01-02' AS seen, NULL AS more) s ON DUPLICATE KEY UPDATE at = IF(at IS NULL OR s.seen > at, s.seen, at), n = n + COALESCE(s.more, 0)
+@undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.de = JSON_EXTRACT(o.j, '$.a') / 100
+
+# A server converts a constant to the type of the column that it is compared with.
+@refused INSERT INTO odd_copy (id, n) VALUES (1, 20) ON DUPLICATE KEY UPDATE v = VALUES(n) IN (SELECT y FROM odd), id = 9
+@refused INSERT INTO odd_copy (id, n) VALUES (1, 20) ON DUPLICATE KEY UPDATE v = NULLIF(y, VALUES(n)), id = 9
+@refused INSERT INTO copy (id, origin, d) VALUES (2, 1, 9007199254740992) ON DUPLICATE KEY UPDATE v = (n = VALUES(d)), origin = 7
 
 # Strict mode rejects what a query only warns of.
 @mysql @undone copy UPDATE copy c JOIN origin o ON o.id = c.origin SET c.n = CAST(o.j AS SIGNED)
