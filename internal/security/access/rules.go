@@ -262,9 +262,8 @@ func TopoRules() Rules {
 	delete(r, "/healthz")
 	r["/health"] = Rule{Public: true}
 	r.add("/etcdserverpb.", quiet(certs.Control, certs.Admin, certs.Tablet, certs.Gateway), `KV/Range KV/Txn Watch/Watch
-		Lease/LeaseGrant Lease/LeaseKeepAlive Lease/LeaseRevoke Lease/LeaseTimeToLive`)
+		Lease/LeaseGrant Lease/LeaseKeepAlive Lease/LeaseRevoke Lease/LeaseTimeToLive Maintenance/Status`)
 	r.add("/etcdserverpb.Cluster/", quiet(certs.Control, certs.Admin), "MemberList")
-	r.add("/etcdserverpb.Maintenance/", quiet(certs.Control, certs.Admin), "Status")
 	r.add("/etcdserverpb.Cluster/", allow(certs.Control, certs.Admin), "MemberAdd MemberPromote MemberRemove")
 	r.add("/etcdserverpb.", allow(certs.Admin), `KV/Put KV/DeleteRange KV/Compact Lease/LeaseLeases Cluster/MemberUpdate
 		Maintenance/Alarm Maintenance/Defragment Maintenance/Hash Maintenance/HashKV

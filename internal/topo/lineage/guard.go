@@ -22,7 +22,7 @@ const (
 	// checkTimeout bounds one check by Run.
 	checkTimeout = 5 * time.Second
 	// checkRequests is the number of requests for which a check allows if the store is slow.
-	checkRequests = 4
+	checkRequests = 5
 )
 
 // ErrSuspended is wrapped by the error of a request whose context ended during a suspension.
@@ -169,7 +169,7 @@ func (g *Guard) check(ctx context.Context, always bool) (*session, error) {
 		connections, seen := g.connections(), g.Checkpoint()
 		h, err := Read(ctx, g.store)
 		if err == nil && !h.Suspended() {
-			h, err = g.judge(ctx, seen, h)
+			h, err = g.judge(ctx, seen, h, connections)
 		}
 		if err != nil && !errors.Is(err, topo.ErrConflict) {
 			return nil, err
@@ -183,7 +183,7 @@ func (g *Guard) check(ctx context.Context, always bool) (*session, error) {
 }
 
 // judge suspends an active store that has lost data, or assigns an ID to a new one.
-func (g *Guard) judge(ctx context.Context, seen Checkpoint, h Header) (_ Header, err error) {
+func (g *Guard) judge(ctx context.Context, seen Checkpoint, h Header, connections uint64) (_ Header, err error) {
 	populated := false
 	if seen.Cluster != "" && h.Cluster != seen.Cluster {
 		if populated, err = isPopulated(ctx, g.store); err != nil {
@@ -193,10 +193,29 @@ func (g *Guard) judge(ctx context.Context, seen Checkpoint, h Header) (_ Header,
 	if phase := diagnose(seen, h, populated); phase != Active {
 		return h.Write(ctx, g.store, State{Cluster: seen.Cluster, Epoch: h.Epoch, Phase: phase})
 	}
-	if h.Cluster == "" && g.cfg.AssignID {
-		return h.Write(ctx, g.store, State{Cluster: rand.Text()})
+	if h.Cluster == "" {
+		return g.assignID(ctx, h)
 	}
-	return h, nil
+	// A restore needs a restart of etcd, so its log is examined once for each connection.
+	if s := g.current(); s != nil && s.connections == connections {
+		return h, nil
+	}
+	if restored, err := hasNewLog(ctx, g.store, h); err != nil || !restored {
+		return h, err
+	}
+	return h.Write(ctx, g.store, h.AsRestored())
+}
+
+// assignID gives a cluster ID to a new store, if this Guard may do so.
+func (g *Guard) assignID(ctx context.Context, h Header) (Header, error) {
+	if !g.cfg.AssignID {
+		return h, nil
+	}
+	unlogged, err := Unlogged(ctx, g.store)
+	if err != nil {
+		return h, err
+	}
+	return h.Write(ctx, g.store, State{Cluster: rand.Text(), Unlogged: unlogged})
 }
 
 // install makes h current. It ends the previous session if the connection or the State has changed.

@@ -53,6 +53,8 @@ type State struct {
 	Phase Phase `json:"phase,omitempty"`
 	// Archive is the checksum of the archive that is being imported or that started this epoch.
 	Archive string `json:"archive,omitempty"`
+	// Unlogged is the result of the function Unlogged at the start of this epoch.
+	Unlogged int64 `json:"unlogged,omitempty"`
 }
 
 // Op returns the operation that stores s.
@@ -63,6 +65,10 @@ func (s State) Op() (topo.Op, error) {
 	}
 	return topo.Op{Key: stateKey, Value: value}, nil
 }
+
+// AsRestored returns the State that suspends an active store which holds an earlier version of the
+// records.
+func (s State) AsRestored() State { return State{Cluster: s.Cluster, Epoch: s.Epoch, Phase: Restored} }
 
 // Stamp identifies a write. Each process rewrites a stamp key of its own together with the records
 // that it changes, and never writes to a store that lacks its earlier writes. A restored store

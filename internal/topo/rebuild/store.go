@@ -143,6 +143,9 @@ func (p *Plan) publish(ctx context.Context, store topo.Store, held topo.Cmp) err
 		epoch = max(epoch, c.Seen.At.Epoch+1)
 	}
 	state := lineage.State{Cluster: cmp.Or(p.src.cluster(), rand.Text()), Epoch: epoch}
+	if state.Unlogged, err = lineage.Unlogged(ctx, store); err != nil {
+		return err
+	}
 	if p.src.archive != nil {
 		state.Archive = p.src.archive.Checksum
 	}

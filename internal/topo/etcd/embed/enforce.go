@@ -131,7 +131,7 @@ func (e *enforcer) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, 
 	}
 	var err error
 	switch r := req.(type) {
-	case *pb.RangeRequest, *pb.LeaseTimeToLiveRequest:
+	case *pb.RangeRequest, *pb.LeaseTimeToLiveRequest, *pb.StatusRequest:
 	case *pb.LeaseGrantRequest:
 		err = c.authorize(r.ID == 0, "LeaseGrant", "the ID of a lease")
 	case *pb.LeaseRevokeRequest:

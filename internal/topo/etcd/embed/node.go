@@ -136,6 +136,9 @@ func (n *Node) start(ctx context.Context, log *slog.Logger) error {
 	}
 	keeper := &spaceKeeper{server: n.etcd.Server, log: log}
 	n.clients = append(n.clients, n.run(keeper.run))
+	if err := n.checkOrigin(ctx, datadir.ToMemberDir(etcdConfig.Dir), log); err != nil {
+		return err
+	}
 	n.serveClients(ln, keeper, log)
 	return nil
 }

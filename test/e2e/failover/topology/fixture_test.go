@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
+	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -133,12 +134,20 @@ func (fx *fixture) restart(names ...string) {
 	}
 }
 
+// takeSnapshot saves a copy that etcd cannot tell from the original, like a snapshot of its disk.
+// Only the other processes can then notice a restore.
 func (fx *fixture) takeSnapshot() {
+	fx.t.Helper()
+	fx.copyEtcd()
+	fx.must(os.Remove(filepath.Join(fx.snapshot, "etcd", "member", embed.OriginFile)))
+	fx.waitHealthy()
+}
+
+func (fx *fixture) copyEtcd() {
 	fx.t.Helper()
 	fx.Kill("topo")
 	fx.must(os.CopyFS(fx.snapshot, os.DirFS(filepath.Join(fx.Dir, "topo"))))
 	fx.runbook(startEtcd)
-	fx.waitHealthy()
 }
 
 // replaceEtcd restarts etcd with a copy of a data directory, or empty if from is "".

@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -222,6 +223,61 @@ func TestFormerPrimaryStartsFirst(t *testing.T) {
 			fx.waitHealthy()
 			fx.sql("commerce", "INSERT INTO later VALUES (2)")
 		})
+	}
+}
+
+// TestForcedFailoverIsLost restores etcd to before a forced failover, and starts only the tablets
+// that missed it. To them, this looks like a power loss after which one replica stays down.
+func TestForcedFailoverIsLost(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	fx := newFixture(t, servers.MySQL, threeTablets)
+	old := fx.primary("commerce")
+	var replicas []string
+	for _, p := range fx.Processes() {
+		if alias, isTablet := strings.CutPrefix(p.Name, "tablet-"); isTablet && alias != old {
+			replicas = append(replicas, alias)
+		}
+	}
+	successor, witness := replicas[0], replicas[1]
+	kill := func(aliases ...string) {
+		for _, alias := range aliases {
+			fx.Kill("tablet-" + alias)
+			fx.Kill("mysqld-" + alias)
+		}
+	}
+	fx.Kill("gateway-1")
+	kill(witness, old)
+	fx.copyEtcd()
+	fx.WaitFor("the forced failover", func() error {
+		if fx.primary("commerce") == successor {
+			return nil
+		}
+		// The command would wait for a replica that can acknowledge the successor's commits.
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		out, err := fx.Command(ctx, "reparent", "emergency", "commerce/-", "--force").CombinedOutput()
+		return errors.Join(err, errors.New(string(out)))
+	})
+	fx.Kill("control-1")
+	kill(successor)
+
+	fx.replaceEtcd(fx.snapshot)
+	fx.restart("tablet-"+witness, "tablet-"+old, "control-1")
+	fx.WaitFor("the rebuild to wait for the successor", func() error {
+		out, _ := fx.Try("doctor") // it fails while it has findings
+		// An error means that the agent has not even started the server.
+		if readOnly, _ := fx.onServer(old, "SELECT @@read_only + 0"); readOnly == "0" {
+			t.Fatal("the former primary accepts writes")
+		}
+		if !strings.Contains(out, "have not reported: "+successor) {
+			return errors.New(out)
+		}
+		return nil
+	})
+	fx.restart("tablet-"+successor, "gateway-1")
+	fx.waitHealthy()
+	if got := fx.primary("commerce"); got != successor {
+		t.Errorf("the primary is %s, want %s", got, successor)
 	}
 }
 
