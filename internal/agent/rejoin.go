@@ -25,7 +25,7 @@ const cloneInstallStallLimit = 12 * time.Minute
 func (a *Agent) newRejoin() (*rejoin.Rejoin, error) {
 	return rejoin.New(rejoin.Config{
 		Dir: a.cfg.Dir, Alias: a.cfg.Alias, Server: a.srv, DB: a.db, DBA: a.creds.DBA,
-		Tablet: rejoinAdapter{a}, Log: a.log, DonorTLS: sourceSecurity{a}.SourceTLS,
+		Tablet: rejoinAdapter{a}, Log: a.log, DonorTLS: a.donorTLS,
 		OnTruncated: func(gtids string) { a.rewinder.Rewound(gtids) },
 		FromBackup:  func(ctx context.Context) (clone.Source, error) { return a.backups.FromBackup(ctx) },
 		Damage:      a.damage,

@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -60,6 +61,15 @@ func (a sourceSecurity) SourceTLS(ctx context.Context, addr string) (encrypt boo
 			fmt.Errorf("the server cannot verify its source %s: set ssl_ca on it, or pass --server-tls-exempt", addr)
 	}
 	return true, res.Text(0, 0), nil
+}
+
+// donorTLS implements clone.Config.DonorTLS. A donor is verified whenever a source would be.
+func (a *Agent) donorTLS(ctx context.Context, addr string) (encrypt bool, verify *tls.Config, _ error) {
+	encrypt, caFile, err := sourceSecurity{a}.SourceTLS(ctx, addr)
+	if caFile == "" {
+		return encrypt, nil, err
+	}
+	return true, a.node.VerifyServer(addr), nil
 }
 
 // VerifySource implements repl.Security.

@@ -3,6 +3,7 @@ package clone
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
@@ -49,7 +50,8 @@ func (c *Cloner) cancelServerClone(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("query the server's last clone donor: %w", err)
 	}
-	donor := c.dial(res.Text(0, 0))
+	donors := strings.Split(res.Text(0, 0), ",") // a relay may precede the donor
+	donor := c.dial(donors[len(donors)-1])
 	defer donor.Close()
 	if c.waitForCloneEnd(ctx, donorCancelTimeout, func(ctx context.Context) error {
 		return killQueries(ctx, donor, sendingThreads)

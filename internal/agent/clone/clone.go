@@ -11,6 +11,7 @@ package clone
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -132,8 +133,9 @@ type record struct {
 
 // Config configures a Cloner.
 type Config struct {
-	// DonorTLS, if set, returns the CA file with which MySQL must verify a donor, or "".
-	DonorTLS func(ctx context.Context, addr string) (encrypt bool, caFile string, err error)
+	// DonorTLS, if set, says whether a clone from a MySQL donor is encrypted. verify checks the
+	// donor's certificate, and is nil if any is acceptable.
+	DonorTLS func(ctx context.Context, addr string) (encrypt bool, verify *tls.Config, err error)
 	// Dir is the tablet's directory.
 	Dir string
 	// Server is the recipient, whose data is replaced. DB is its connection pool.

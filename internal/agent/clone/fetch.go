@@ -3,6 +3,7 @@ package clone
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -159,18 +160,48 @@ func MaxPosition(a, b string) (string, error) {
 	return strings.Join(out, ","), nil
 }
 
-// fetchMySQL runs CLONE INSTANCE on the local server. That statement outlives its client, so one
+// route says how the clone plugin reaches the donor.
+type route struct {
+	// addr is the HOST:PORT of the donor or of its relay.
+	addr    string
+	encrypt bool
+	// caFile verifies the certificate at addr, unless it is "".
+	caFile string
+}
+
+// fetchMySQL copies a MySQL donor, through a relay if its certificate must be verified.
+func (c *Cloner) fetchMySQL(ctx context.Context, rec record, src Source) (err error) {
+	via := route{addr: src.addr()}
+	var verify *tls.Config
+	if c.cfg.DonorTLS != nil {
+		if via.encrypt, verify, err = c.cfg.DonorTLS(ctx, src.addr()); err != nil {
+			return err
+		}
+	}
+	if verify == nil {
+		return c.runClonePlugin(ctx, rec, src, via)
+	}
+	r, err := startRelay(ctx, src.addr(), verify, filepath.Join(c.cfg.Dir, relayCertFile))
+	if err != nil {
+		return fmt.Errorf("start the relay to donor %s: %w", src.Alias, err)
+	}
+	defer r.close()
+	via = route{addr: r.listener.Addr().String(), encrypt: true, caFile: r.certFile}
+	return r.explain(c.runClonePlugin(ctx, rec, src, via))
+}
+
+// runClonePlugin runs CLONE INSTANCE on the local server. That statement outlives its client, so one
 // left by a crashed agent is canceled first.
-func (c *Cloner) fetchMySQL(ctx context.Context, rec record, src Source) error {
+func (c *Cloner) runClonePlugin(ctx context.Context, rec record, src Source, via route) error {
 	if src.Recipient != nil {
 		return src.Recipient(ctx, func(server *mysqld.Server, db *dba.DB) error {
-			return c.cloneInstance(ctx, server, db, rec, src)
+			return c.cloneInstance(ctx, server, db, rec, src, via)
 		})
 	}
 	if err := c.cancelServerClone(ctx); err != nil {
 		return err
 	}
-	err := c.cloneInstance(ctx, c.cfg.Server, c.cfg.DB, rec, src)
+	err := c.cloneInstance(ctx, c.cfg.Server, c.cfg.DB, rec, src, via)
 	// Canceling the context closes only the connection, and the server would go on cloning.
 	if err != nil && ctx.Err() != nil {
 		return errors.Join(err, c.cancelServerClone(context.WithoutCancel(ctx)))
@@ -179,21 +210,27 @@ func (c *Cloner) fetchMySQL(ctx context.Context, rec record, src Source) error {
 }
 
 // cloneInstance makes a MySQL server copy the donor into the clone's directory. db is its pool.
-func (c *Cloner) cloneInstance(ctx context.Context, server *mysqld.Server, db *dba.DB, rec record, src Source) error {
+func (c *Cloner) cloneInstance(
+	ctx context.Context, server *mysqld.Server, db *dba.DB, rec record, src Source, via route,
+) error {
 	// By default, a donor that loses its recipient waits five minutes for it and rejects other
 	// clones meanwhile. Servers before 8.0.24 lack the variable, so an error is ignored.
 	_ = c.execOnDonor(ctx, src, "SET GLOBAL clone_donor_timeout_after_network_failure=0")
-	err := db.Session(ctx, func(conn *dba.Conn) error {
-		requireTLS, err := c.secureClone(ctx, conn, src)
-		if err != nil {
-			return err
-		}
-		return conn.Exec(ctx, "SET GLOBAL clone_valid_donor_list="+value.String(src.addr()),
-			"CLONE INSTANCE FROM "+value.String(c.cfg.Login.User)+"@"+value.String(src.Host)+":"+
-				strconv.FormatUint(uint64(src.Port), 10)+
-				" IDENTIFIED BY "+value.String(c.cfg.Login.Secret())+" DATA DIRECTORY="+
-				value.String(c.siblingPath(rec.Dir))+requireTLS)
-	})
+	host, port, err := net.SplitHostPort(via.addr)
+	if err != nil {
+		return err
+	}
+	// cancelServerClone finds the donor at the end of the list, even after the agent has restarted.
+	donors := slices.Compact([]string{via.addr, src.addr()})
+	statements := []string{"SET GLOBAL clone_valid_donor_list=" + value.String(strings.Join(donors, ","))}
+	statement := "CLONE INSTANCE FROM " + value.String(c.cfg.Login.User) + "@" + value.String(host) + ":" + port +
+		" IDENTIFIED BY " + value.String(c.cfg.Login.Secret()) +
+		" DATA DIRECTORY=" + value.String(c.siblingPath(rec.Dir))
+	if via.encrypt {
+		statements = append(statements, "SET GLOBAL clone_ssl_ca="+value.String(via.caFile))
+		statement += " REQUIRE SSL"
+	}
+	err = db.Session(ctx, func(conn *dba.Conn) error { return conn.Exec(ctx, append(statements, statement)...) })
 	if err != nil {
 		return redactPassword(err, c.cfg.Login.Secret())
 	}
@@ -203,18 +240,6 @@ func (c *Cloner) cloneInstance(ctx context.Context, server *mysqld.Server, db *d
 		return err
 	}
 	return c.cfg.Server.StoreKeys(c.siblingPath(rec.Dir), keys)
-}
-
-// secureClone sets the CA for the donor and returns the TLS clause of CLONE INSTANCE.
-func (c *Cloner) secureClone(ctx context.Context, conn *dba.Conn, src Source) (clause string, _ error) {
-	if c.cfg.DonorTLS == nil {
-		return "", nil
-	}
-	encrypt, caFile, err := c.cfg.DonorTLS(ctx, src.addr())
-	if err != nil || !encrypt {
-		return "", err
-	}
-	return " REQUIRE SSL", conn.Exec(ctx, "SET GLOBAL clone_ssl_ca="+value.String(caFile))
 }
 
 // redactPassword removes the password from an error that quotes a statement.

@@ -11,6 +11,7 @@ package rejoin
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -72,7 +73,7 @@ type Config struct {
 	DBA    credentials.Login
 	Tablet Tablet
 	// DonorTLS is passed to clone.Config.
-	DonorTLS func(ctx context.Context, addr string) (encrypt bool, caFile string, err error)
+	DonorTLS func(ctx context.Context, addr string) (encrypt bool, verify *tls.Config, err error)
 	// FromBackup returns the source of a clone whose donor is backup.Donor.
 	FromBackup func(ctx context.Context) (clone.Source, error)
 	// Damage follows the server's failures. It is nil for an adopted server.

@@ -183,6 +183,18 @@ func NewKey() (crypto.Signer, []byte, error) {
 	return key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}), nil
 }
 
+// SelfSigned returns a new server certificate that is its own CA, and its key, in PEM format.
+func SelfSigned(name string) (certPEM, keyPEM []byte, _ error) {
+	cert, keyPEM, err := sign(&x509.Certificate{
+		Subject: pkix.Name{CommonName: name}, IsCA: true, MaxPathLenZero: true,
+		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
+	}, caValidity, nil)
+	if err != nil {
+		return nil, nil, err
+	}
+	return Encode(cert), keyPEM, nil
+}
+
 // sign generates a key and returns its certificate and its PEM form. A nil ca means self-signed.
 func sign(t *x509.Certificate, validity time.Duration, ca *tls.Certificate) (*x509.Certificate, []byte, error) {
 	key, keyPEM, err := NewKey()
