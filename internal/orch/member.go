@@ -199,6 +199,13 @@ func (m *Member) CheckOwner(key string) (why string, takeoverDelay time.Duration
 	return "", 0
 }
 
+// HasPeers reports whether another node can own shards.
+func (m *Member) HasPeers() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.ContainsFunc(m.nodes, func(node string) bool { return node != m.Name() })
+}
+
 // Owns reports whether this node owns key.
 func (m *Member) Owns(key string) bool {
 	why, _ := m.CheckOwner(key)

@@ -30,9 +30,25 @@ func ShouldResume(owner, partitioned bool, idle time.Duration) bool {
 // Partitioned reports whether none of a shard's tablet hosts responds, not even by refusing a
 // connection.
 func Partitioned(tablets []evidence.Observation) bool {
-	return len(tablets) > 0 && !slices.ContainsFunc(tablets, func(o evidence.Observation) bool {
-		return o.Unreachable == "" || o.Refused
-	})
+	return len(tablets) > 0 && CountSilent(tablets) == len(tablets)
+}
+
+// CountSilent returns how many of the tablets' hosts do not respond, not even by refusing a
+// connection.
+func CountSilent(tablets []evidence.Observation) (silent int) {
+	for _, o := range tablets {
+		if o.Unreachable != "" && !o.Refused {
+			silent++
+		}
+	}
+	return silent
+}
+
+// ShouldResumeClone replaces ShouldResume for a node that does not reach some tablets of a clone's
+// shard. A clone needs its tablet, a donor, the primary and another replica. Unlike a failover, it
+// has time to wait for the node that reaches the most of them.
+func ShouldResumeClone(silent int, idle time.Duration) bool {
+	return idle > time.Duration(1+silent)*AbandonedAfter
 }
 
 // Owner returns the node that owns key, such as KEYSPACE/SHARD, or "" if there are no nodes. The

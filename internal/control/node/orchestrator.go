@@ -34,6 +34,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/trash"
 	"github.com/pelorusdb/pelorus/internal/ops/verify"
 	"github.com/pelorusdb/pelorus/internal/orch"
+	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
 	"github.com/pelorusdb/pelorus/internal/orch/policy"
@@ -106,7 +107,7 @@ func newOrchestrator(
 		Kinds: kinds, Name: n.name, Owns: o.member.Owns, Log: log,
 	}
 	runner := run.Config{
-		Topo: tp, Owner: n.name, ShouldTakeOver: o.shouldTakeOver,
+		Topo: tp, Owner: n.name, ShouldTakeOver: o.shouldTakeOver, ShouldHandOver: o.shouldHandOver,
 		Kinds:  slices.Concat(kinds, o.backups.Kinds(), []run.Kind{&o.suggestions, &o.restores}),
 		Sealer: n.accounts.Sealer(), Traces: n.traces,
 		Admit: o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
@@ -232,7 +233,27 @@ func (o *orchestrator) shouldTakeOver(w *workflowv1.Workflow, idle time.Duration
 		}
 	}
 	owner := o.member.Owns(ownershipKey)
-	return (owner || !o.observe) && orch.ShouldResume(owner, orch.Partitioned(o.fleet.Shard(ownershipKey)), idle)
+	if o.observe && !owner {
+		return false
+	}
+	if silent := o.silentForClone(w); silent > 0 {
+		return orch.ShouldResumeClone(silent, idle)
+	}
+	return orch.ShouldResume(owner, orch.Partitioned(o.fleet.Shard(ownershipKey)), idle)
+}
+
+// shouldHandOver reports whether a step may have failed only because of this node's partition.
+func (o *orchestrator) shouldHandOver(w *workflowv1.Workflow) bool { return o.silentForClone(w) > 0 }
+
+// silentForClone returns how many tablets of a clone's shard this node does not reach. It returns 0
+// for other workflows, and if no other node could run the clone.
+func (o *orchestrator) silentForClone(w *workflowv1.Workflow) int {
+	spec := new(orchv1.RecoverySpec)
+	isClone := analysis.Recovery(w.GetKind()).MayClone() && w.GetSpec().UnmarshalTo(spec) == nil
+	if !isClone || !o.member.HasPeers() {
+		return 0
+	}
+	return orch.CountSilent(o.fleet.Shard(spec.GetKeyspace() + "/" + spec.GetShard()))
 }
 
 // run runs all components until ctx is canceled.

@@ -59,6 +59,8 @@ type driver struct {
 	locks *operationLocks
 	// isCreator is true if the locks were taken before the workflow was recorded.
 	isCreator bool
+	// attemptFailed is true if this driver's latest attempt of a step has failed.
+	attemptFailed bool
 	// stepLock holds the Step.Locks in stepLockNames. It is nil if there are none.
 	stepLock      *topo.Lock
 	stepLockNames []string
@@ -245,6 +247,10 @@ func (d *driver) work(ctx context.Context) error {
 			d.reportStopped(ctx)
 			return nil
 		}
+		if d.attemptFailed && d.r.cfg.ShouldHandOver(d.entry.Record) {
+			d.log.InfoContext(ctx, "leaving the next attempt to the control node that is best placed for it")
+			return nil
+		}
 		var err error
 		if next.Type == workflow.ToBegin {
 			err = d.begin(ctx, min(time.Until(next.At), next.MaxDelay))
@@ -377,6 +383,7 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 		return lost
 	}
 	d.logOutcome(ctx, step, out)
+	d.attemptFailed = out.Err != "" && context.Cause(stoppable) != errStopped
 	// An operator's interruption is no failure. The facts are kept, because a retry or Undo needs
 	// them.
 	if out.Err != "" && context.Cause(stoppable) == errStopped {

@@ -48,9 +48,12 @@ type Config struct {
 	Kinds []Kind
 	// ShouldTakeOver reports whether this node should take over an unattended workflow that has
 	// been unchanged for at least idle on the local clock. Nil accepts all. It must accept every
-	// workflow that the other nodes leave to this one. Workflows started on this node always run
+	// workflow that the other nodes leave to this one. Workflows started on this node always begin
 	// here.
 	ShouldTakeOver func(w *workflowv1.Workflow, idle time.Duration) bool
+	// ShouldHandOver, if not nil, is called after an attempt of a step has failed. If it returns
+	// true, this node releases the workflow, and ShouldTakeOver decides which node continues.
+	ShouldHandOver func(w *workflowv1.Workflow) bool
 	Log            *slog.Logger
 	// Admit is called after a workflow has been validated and before it is recorded; an error
 	// rejects it. OnStopped receives a copy of the record when this node has finished an operation
@@ -106,6 +109,9 @@ func New(cfg Config) (*Runner, error) {
 	}
 	if cfg.ShouldTakeOver == nil {
 		cfg.ShouldTakeOver = func(*workflowv1.Workflow, time.Duration) bool { return true }
+	}
+	if cfg.ShouldHandOver == nil {
+		cfg.ShouldHandOver = func(*workflowv1.Workflow) bool { return false }
 	}
 	switch {
 	case cfg.Topo == nil || cfg.Log == nil || cfg.Owner == "":

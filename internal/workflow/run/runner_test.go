@@ -283,6 +283,33 @@ func TestShouldTakeOver(t *testing.T) {
 	})
 }
 
+// A node hands a workflow over after a failed attempt, and not before.
+func TestShouldHandOver(t *testing.T) {
+	bubble(t, func(t *testing.T, tp *topo.Topo) {
+		d := &stepLog{}
+		working := d.step("b")
+		working.Tries = 2
+		failing := working
+		failing.Do = func(context.Context, *run.Work) error { d.add("b failed"); return errors.New("unreachable") }
+		r, err := run.New(run.Config{
+			Topo: tp, Owner: "n1", Kinds: []run.Kind{singleOp(d.step("a"), failing)}, Log: quiet,
+			ShouldTakeOver: func(*workflowv1.Workflow, time.Duration) bool { return false },
+			ShouldHandOver: func(*workflowv1.Workflow) bool { return true },
+		})
+		must(t, err)
+		ctx, cancel := context.WithCancel(t.Context())
+		stopped := make(chan struct{})
+		go func() { r.Run(ctx); close(stopped) }()
+		defer func() { cancel(); <-stopped }()
+		begin(t, r)
+		settle(5 * time.Second)
+		_, stop := node(t, tp, "n2", singleOp(d.step("a"), working))
+		defer stop()
+		awaitState(t, r, done)
+		wantSteps(t, d, "[a b failed b]")
+	})
+}
+
 // Workflows above the limit wait for a free slot. Recoveries do not wait behind long-running
 // workflows.
 func TestMaxActive(t *testing.T) {

@@ -1,0 +1,24 @@
+package fault
+
+import (
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/lan"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+	"github.com/pelorusdb/pelorus/test/harness/site"
+)
+
+// TestCloneLeavesPartitionedNode starts a clone on a control node that reaches etcd and the donor,
+// but not the tablet to clone. The other node must finish it while the partition lasts.
+func TestCloneLeavesPartitionedNode(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	lan.SkipIfUnsupported(t)
+	s := site.Start(t, site.Options{Flavor: servers.MariaDB, Controls: 2})
+	tablets := s.Tablets("-")
+	replica := tablets[len(tablets)-1]
+	s.Lan.Between([]*lan.Host{s.Host("control-1")}, []*lan.Host{s.Host(replica)}, lan.Link{Down: true})
+	if out, err := s.TryAt(0, "tablet", "clone", replica, "--wait"); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+}
