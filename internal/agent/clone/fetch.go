@@ -190,8 +190,8 @@ func (c *Cloner) fetchMySQL(ctx context.Context, rec record, src Source) (err er
 	return r.explain(c.runClonePlugin(ctx, rec, src, via))
 }
 
-// runClonePlugin runs CLONE INSTANCE on the local server. That statement outlives its client, so one
-// left by a crashed agent is canceled first.
+// runClonePlugin runs CLONE INSTANCE on the local server. That statement outlives its client, so
+// one left by a crashed agent is canceled first.
 func (c *Cloner) runClonePlugin(ctx context.Context, rec record, src Source, via route) error {
 	if src.Recipient != nil {
 		return src.Recipient(ctx, func(server *mysqld.Server, db *dba.DB) error {

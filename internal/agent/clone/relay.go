@@ -27,8 +27,8 @@ const (
 	maxPlainPacket = 1 << 10
 )
 
-// relay carries the connections of MySQL's clone plugin to a donor. The plugin checks only the CA of
-// a certificate, so any other host of the cluster could pose as the donor, learn the shard's
+// relay carries the connections of MySQL's clone plugin to a donor. The plugin checks only the CA
+// of a certificate, so any other host of the cluster could pose as the donor, learn the shard's
 // password and supply the data. The plugin therefore connects to the relay on loopback, and the
 // relay verifies the donor as the agent's own connections do.
 type relay struct {

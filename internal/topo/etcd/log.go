@@ -12,8 +12,8 @@ import (
 )
 
 // LogPosition returns the revision of the member that answers, and the number of entries that its
-// Raft log had committed a moment later. The error wraps errors.ErrUnsupported if etcd does not show
-// its status to this client.
+// Raft log had committed a moment later. The error wraps errors.ErrUnsupported if etcd does not
+// show its status to this client.
 func (s *Store) LogPosition(ctx context.Context) (revision, entries int64, err error) {
 	maintenance := etcdserverpb.NewMaintenanceClient(s.client.ActiveConnection())
 	resp, err := withFailover(ctx, s, func(ctx context.Context) (*etcdserverpb.StatusResponse, error) {
