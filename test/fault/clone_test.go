@@ -1,6 +1,9 @@
 package fault
 
 import (
+	"errors"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
@@ -18,7 +21,14 @@ func TestCloneLeavesPartitionedNode(t *testing.T) {
 	tablets := s.Tablets("-")
 	replica := tablets[len(tablets)-1]
 	s.Lan.Between([]*lan.Host{s.Host("control-1")}, []*lan.Host{s.Host(replica)}, lan.Link{Down: true})
-	if out, err := s.TryAt(0, "tablet", "clone", replica, "--wait"); err != nil {
-		t.Fatalf("%v\n%s", err, out)
-	}
+	s.Pelorus("tablet", "clone", replica) // control-1 receives all commands
+	s.WaitFor("the clone to finish", func() error {
+		out := s.Pelorus("workflow", "list", "--all")
+		for line := range strings.Lines(out) {
+			if strings.Contains(line, ".clone-") && slices.Contains(strings.Fields(line), "done") {
+				return nil
+			}
+		}
+		return errors.New(out)
+	})
 }
