@@ -162,7 +162,9 @@ func (s *scratch) testTenant() {
 	refused("CREATE PROCEDURE hides() RENAME TABLE t TO _plr_mine", "PLR")
 	if s.Flavor == servers.MariaDB {
 		refused("BEGIN NOT ATOMIC RENAME TABLE t TO _plr_mine; END", "PLR")
-		refused("BEGIN NOT ATOMIC EXECUTE IMMEDIATE 'RENAME TABLE t TO _plr_mine'; END", "shares a merged binlog")
+		// The gateway runs this dynamic SQL itself, and so sees the final name.
+		refused("BEGIN NOT ATOMIC EXECUTE IMMEDIATE CONCAT('RENAME TABLE t TO _p', 'lr_mine'); END",
+			"it is reserved for Pelorus")
 	}
 
 	// The previous table of a migration is a helper table.
