@@ -80,6 +80,7 @@ func (f forger) event(t *testing.T) {
 		"CREATE EVENT careful"+define+fmt.Sprintf(careful, "WHERE id = 1"))
 	f.queue(t, "genuine", "forged", theft)
 	f.queue(t, "careful", "shortened", fmt.Sprintf(careful, "/*!999998 WHERE id = 1 */"))
+	f.queue(t, "careful", "widened", fmt.Sprintf(careful, "WHERE id = 1 /*!999998 # */ /*!50001 OR 1 */ /*\n*/"))
 	// Each of these would log a second row.
 	f.queue(t, "genuine", "mode", body, "SQL_MODE", "'PIPES_AS_CONCAT'")
 	f.queue(t, "genuine", "zone", body, "TIME_ZONE", "'+05:00'")

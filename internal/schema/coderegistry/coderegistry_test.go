@@ -61,6 +61,9 @@ func (r registry) expect(want bool, database string, code catalog.Routine) {
 	}
 }
 
+// onRealVersions hides code from the lowest and the highest versions, but from no server.
+func onRealVersions(code string) string { return "/*!999998 # */ /*!50001 " + code + " */ /*\n*/" }
+
 func TestOnlyTheDefinedCodeIsRegistered(t *testing.T) {
 	r := newRegistry(t)
 	r.define("ann", "utf8mb4", "CREATE PROCEDURE p(n int) /* why */ DELETE FROM t /*!50001 WHERE é = n */")
@@ -87,6 +90,8 @@ func TestOnlyTheDefinedCodeIsRegistered(t *testing.T) {
 		func(c *catalog.Routine) { c.Body += "/*!99999 OR 1 */" },
 		func(c *catalog.Routine) { c.Body += "/*!999999 OR 1 */" },
 		func(c *catalog.Routine) { c.Body += "/*! ' */ OR 1" },
+		func(c *catalog.Routine) { c.Body += onRealVersions("OR 1") },
+		func(c *catalog.Routine) { c.Body = "DELETE FROM t /*! WHERE /* */ é = n */" },
 	} {
 		forged := genuine
 		forge(&forged)

@@ -4,8 +4,6 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"fmt"
-	"regexp"
-	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -24,42 +22,28 @@ type source struct {
 	mode parse.Mode
 }
 
-// hints matches the comments that a server or a gateway interprets. hintsOnMySQL adds those that
-// only MariaDB would execute, because the reader of a definition may not know the flavor.
-var (
-	hints        = regexp.MustCompile(`(?s)/\*(vt)?\+.*?\*/`)
-	hintsOnMySQL = regexp.MustCompile(`(?s)/\*((vt)?\+|M!).*?\*/`)
-)
+// isInterpreted reports whether a server or a gateway acts on a comment. MySQL keeps those that
+// only MariaDB would execute. They count too, because a reader may not know the flavor.
+func (s source) isInterpreted(comment string) bool {
+	isHint := strings.HasPrefix(comment, "/*+") || strings.HasPrefix(comment, "/*vt+")
+	return isHint || !s.mode.MariaDB && strings.HasPrefix(comment, "/*M!")
+}
 
 // tokens returns the parameters' names, and the texts of the body's tokens and hints.
 func (s source) tokens() []string {
 	// Lexemes stops at an invalid token, which must not hide the rest.
 	out := []string{fmt.Sprint(parse.Tokenizes(s.text, s.mode), len(s.params))}
 	out = append(out, s.params...)
-	pattern := hintsOnMySQL
-	if s.mode.MariaDB {
-		pattern = hints
-	}
-	tokens := parse.Lexemes(s.text, s.mode).Within(s.body)
-	for i, token := range tokens {
-		if i > 0 {
-			out = append(out, pattern.FindAllString(string(s.text[tokens[i-1].End:token.Start]), -1)...)
+	comments := parse.Comments(s.text, s.mode)
+	for i, token := range parse.Lexemes(s.text, s.mode).Within(s.body) {
+		for ; len(comments) > 0 && comments[0].Start < token.Start; comments = comments[1:] {
+			if text := string(comments[0].Text(s.text)); i > 0 && s.isInterpreted(text) {
+				out = append(out, text)
+			}
 		}
 		out = append(out, string(token.Text(s.text)))
 	}
 	return out
-}
-
-// hasVersionedCode reports whether the tokens of the whole text depend on the server's version. A
-// genuine definition has no such comment left. With one, a forged definition could add tokens that
-// the digest lacks, or hide some that it has, such as a WHERE clause.
-func (s source) hasVersionedCode() bool {
-	const highestVersion = 999999
-	s.body = parse.Span{End: len(s.text)}
-	oldest, newest := s, s
-	oldest.mode.Version = 1
-	newest.mode.Version = highestVersion
-	return !slices.Equal(oldest.tokens(), newest.tokens())
 }
 
 // digests returns those under which the code may have been registered.

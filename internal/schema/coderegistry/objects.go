@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/mysql/clientcharset"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -28,6 +29,7 @@ func settingsOf(o *stored.Object) Settings {
 func (d Database) statementOf(o *stored.Object) (Statement, bool) {
 	sql := stored.WithOriginalBody(o).GetSql()
 	mode := parse.Mode{MariaDB: true, Version: parse.AnyVersion}.WithSQLMode(o.GetSqlMode())
+	mode.Space = parse.SpaceOf(strings.ToLower(o.GetCharacterSetClient()))
 	stmt, err := parse.Parse(sql, mode)
 	// MariaDB has removed its own executable comments, so any that remain are comments on MySQL.
 	mode.MariaDB = false
@@ -71,8 +73,9 @@ func (st Statement) hasOnlyVisibleCode() bool {
 		undigested = [][]byte{st.SQL}
 	}
 	hasMariaDBCode := func(text []byte) bool { return bytes.Contains(text, []byte("/*M!")) }
-	hasHiddenCode := st.source().hasVersionedCode() || slices.ContainsFunc(undigested, hasMariaDBCode)
-	return parse.Tokenizes(st.SQL, st.Mode) && !hasHiddenCode
+	// In gbk, for example, a changed byte can take the backslash after it into its character.
+	hasSafeCharset := clientcharset.Check(st.Charset) == nil
+	return hasSafeCharset && parse.IsUnambiguous(st.SQL, st.Mode) && !slices.ContainsFunc(undigested, hasMariaDBCode)
 }
 
 // hasOnlyKnownQueries reports whether the parts without a digest use nothing unnoticed. Those are

@@ -49,6 +49,7 @@ func TestOnlyTheDefinedObjectIsCopied(t *testing.T) {
 		{stored.Procedure, "(n int) " + long, "(IN n int)\n" + long, []string{
 			"DO 2", "DO 3", "n int", "n text", "n int", "n int DEFAULT (f())", "DO 2", "DO 2 /*M! , f() */",
 			"2; END", "2; END /*M! ; DO f() */", "(IN", "/*!80400 (m int) DO f() # */\n(IN",
+			"DO 2", "DO 2 " + onRealVersions(", f()"), "(IN", "(" + onRealVersions("m int,") + "IN",
 		}},
 		{stored.Function, "() RETURNS integer RETURN 1", "() RETURNS int(11)\n RETURN 1", []string{
 			"RETURN 1", "RETURN 2", "\n", " SQL SECURITY INVOKER ",
@@ -68,6 +69,7 @@ func TestOnlyTheDefinedObjectIsCopied(t *testing.T) {
 				"`c` join", "`c` FOR SYSTEM_TIME AS OF (select 1 from secret) join",
 				"`c` join", "`c` /*M! , secret */ join",
 				"`c` join", "`c` /*!80400 , secret */ join",
+				"`c` join", "`c` " + onRealVersions(", secret") + " join",
 				" WITH CASCADED CHECK OPTION", "", "OPTION", "OPTION; DO 1",
 			}},
 	} {
@@ -92,6 +94,33 @@ func TestOnlyTheDefinedObjectIsCopied(t *testing.T) {
 		o.CharacterSetClient = new("gbk")
 		if r.has(o) {
 			t.Errorf("a %s in another character set is copied", c.kind)
+		}
+	}
+}
+
+// Each forgery has the tokens of the genuine text, but not for the server that would get it.
+func TestTextThatServersReadDifferently(t *testing.T) {
+	for _, c := range []struct{ charset, sqlMode, genuine, forged string }{
+		{"gbk", "", "DO '\xb0\xa1\\', f() #'", "DO '\xb0\\', f() #'"},
+		{"latin1", "", "DO a\xe9OR\xe9b", "DO a\xa0OR\xa0b"},
+		{"utf8mb4", "MSSQL", "DO [a b]", "DO [a /* ], f(), [ */ b]"},
+		{"utf8mb4", "", "DO /*+ NO_BNL() */ 1", "DO /* /*+ NO_BNL() */ 1"},
+		{"utf8mb4", "", "DO /*M! 1, */ 2 /* kept by MySQL */, 3", "DO # /*M! 1, */\n 2, 3"},
+	} {
+		procedure := func(body string) *stored.Object {
+			o := object(stored.Procedure, "p", "() "+body)
+			o.CharacterSetClient, o.SqlMode = &c.charset, &c.sqlMode
+			return o
+		}
+		r, genuine := newRegistry(t), procedure(c.genuine)
+		if err := coderegistry.RegisterObjects(t.Context(), r.topo, shop, []*stored.Object{genuine}); err != nil {
+			t.Fatal(err)
+		}
+		if !r.has(genuine) {
+			t.Errorf("%q is refused", c.genuine)
+		}
+		if r.has(procedure(c.forged)) {
+			t.Errorf("%q is copied", c.forged)
 		}
 	}
 }

@@ -100,7 +100,9 @@ func reportOfRoutine(code *catalog.Routine, timeZone string, isMariaDB bool) rep
 	for _, p := range code.Params {
 		s.params = append(s.params, p.Name)
 	}
-	if s.hasVersionedCode() {
+	// A genuine definition has no executable comment left. With one, a forged definition could add
+	// tokens that the digest lacks, or hide some that it has, such as a WHERE clause.
+	if !parse.IsUnambiguous(s.text, mode) {
 		return report{}
 	}
 	settings := Settings{code.SQLMode, code.Charsets.Client, code.Charsets.Connection, timeZone}.savedWith(code.Kind)

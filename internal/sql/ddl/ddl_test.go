@@ -104,6 +104,10 @@ func TestDefinitionHasNoQuery(t *testing.T) {
 		"COMMENT 'select' /*!50100 TABLESPACE `table` */": true,
 
 		"SELECT * FROM other.t": false, "/*M! SELECT * FROM other.t */": false, "TABLE other.t": false,
+		"COMMENT $$ ' $$ SELECT * FROM other.t # '":                false,
+		"/*!999998 # */ /*!80100 SELECT * FROM other.t */ /*\n*/":  false,
+		"/*!999998 # */ /*!80100 /* */ SELECT * FROM t */ /*\n*/":  false,
+		"/*!999998 ' */ /*!80100 SELECT * FROM other.t */ /* ' */": false,
 	} {
 		if _, err := ParseDefinition("CREATE TABLE t (`select` int) " + rest); (err == nil) != isGenuine {
 			t.Errorf("%s: %v", rest, err)

@@ -62,15 +62,8 @@ func mayHaveQuery(src []byte) bool {
 	if !queryKeyword.Match(src) {
 		return false
 	}
-	isQuery := func(x parse.Lexeme) bool { return x.Word == "SELECT" || x.Word == "TABLE" }
-	for _, version := range []int{0, parse.AnyVersion} {
-		for _, isMariaDB := range []bool{false, true} {
-			if slices.ContainsFunc(parse.Lexemes(src, parse.Mode{MariaDB: isMariaDB, Version: version}), isQuery) {
-				return true
-			}
-		}
-	}
-	return false
+	words, ok := parse.PossibleWords(src)
+	return !ok || slices.Contains(words, "SELECT") || slices.Contains(words, "TABLE")
 }
 
 // gapBefore returns the offset at which the white space and comments before an offset start.
