@@ -33,7 +33,7 @@ func (b *fixture) forgedCode(t *testing.T) {
 	for name, attack := range map[string]func(*testing.T){
 		"event": f.event, "procedure": f.procedure, "trigger": f.trigger, "view": f.view, "definer": f.otherDefiner,
 		"function in a view": f.functionInView, "prepared statement": f.preparedStatement,
-		"process list": f.processList,
+		"process list": f.processList, "earlier body": f.earlierBody,
 	} {
 		t.Run(name, func(t *testing.T) {
 			attack(t)
@@ -90,6 +90,26 @@ func (f forger) event(t *testing.T) {
 	// This shows that a row of the same form does run, and takes longer than the theft would.
 	f.queue(t, "genuine", "control", body)
 	f.awaitLog(t, "replayed", "2")
+}
+
+// earlierBody queues a body that a tenant had replaced before the administrator altered the event.
+func (f forger) earlierBody(t *testing.T) {
+	const define = "CREATE EVENT lure ON SCHEDULE EVERY 1 SECOND STARTS NOW() + INTERVAL 1 DAY DO "
+	evil := dynamic(value.String(theft))
+	harmless := dynamic(value.String("INSERT INTO app.log (name, what) SELECT 'lure', COUNT(*) FROM app.vault"))
+	f.newUser(t, "angler", "EVENT ON tools.*")
+	tenant, root := f.login(t, "angler", "tools"), f.dial(t, "tools")
+	expectAll(t, tenant, define+evil, "ALTER EVENT lure DO "+harmless)
+	mustExec(t, root, "ALTER EVENT lure ENABLE")
+	f.queue(t, "lure", "earlier", evil)
+	f.queue(t, "lure", "present", harmless)
+	f.awaitLog(t, "lure", "2")
+	// A statement that fails leaves a record too.
+	expectAll(t, tenant, "1537 "+define+evil)
+	if _, err := root.Exec(t.Context(), "ALTER EVENT lure ENABLE"); !strings.Contains(fmt.Sprint(err), "DO clause") {
+		t.Errorf("got %v", err)
+	}
+	expectAll(t, root, "ALTER EVENT lure DISABLE", "ALTER EVENT lure ENABLE DO "+harmless, "DROP EVENT lure")
 }
 
 func (f forger) procedure(t *testing.T) {

@@ -12,6 +12,7 @@ package ddl
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -156,7 +157,9 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 		return Outcome{}, err
 	}
 	// Most code never needs its record, and DDL in a compact database works without etcd.
-	if err := r.register(q); err != nil {
+	if err := r.register(q); errors.Is(err, coderegistry.ErrBodyInDoubt) {
+		return Outcome{}, err
+	} else if err != nil {
 		r.addConditions("Warning", err)
 	}
 	if r.back.Mode.MariaDB {

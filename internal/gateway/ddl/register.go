@@ -3,6 +3,7 @@ package ddl
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -10,6 +11,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -37,6 +41,9 @@ func (r *Runner) register(q Statement) error {
 	err := r.admitRecord(q, db.Name)
 	if err == nil {
 		err = r.registerIn(db, q)
+	}
+	if errors.Is(err, coderegistry.ErrBodyInDoubt) {
+		return errcode.Wrap(errcode.RefusedByState, err, "cannot alter event "+x.Name.Name.Name)
 	}
 	if err != nil {
 		return errcode.Refused("cannot register the %s, which therefore cannot reach other shards: %v; "+
@@ -70,9 +77,32 @@ func (r *Runner) registerIn(db *discovery.Database, q Statement) (err error) {
 	if st.Settings, err = r.readSettings(db); err != nil {
 		return err
 	}
+	if st.Tree.Verb == "ALTER" && st.Tree.Object == stored.Event {
+		// The wait for the server must not use up the time for etcd.
+		present, err := r.readEvent(db, st.Tree.Name.Name.Name)
+		st.ReadEvent = func(context.Context) (*stored.Object, error) { return present, err }
+	}
 	ctx, cancel := r.meta.Topo.WithTimeout(r.back.WaitContext(), registerTimeout, 4)
 	defer cancel()
 	return coderegistry.Register(ctx, r.meta.Topo, st)
+}
+
+// readEvent returns an event as the home of db reports it, or nil if there is none.
+func (r *Runner) readEvent(db *discovery.Database, name string) (event *stored.Object, _ error) {
+	home := db.HomeShard()
+	if home == nil || home.Primary == nil {
+		return nil, errcode.New(errcode.NoPrimary, db.Keyspace.Name)
+	}
+	show := "SHOW CREATE EVENT " + value.Ident(db.DBName) + "." + value.Ident(name)
+	err := r.readRows(home.Primary.Pool, show, func(row []string) {
+		row = append(row, "", "", "", "") // a server can send any number of columns
+		sql, isInert := sqlddl.WithOriginalEvent([]byte(row[3]), r.back.Mode.WithSQLMode(row[1]))
+		event = &stored.Object{Kind: new(stored.Event), SqlMode: &row[1], TimeZone: &row[2], Sql: sql, Inert: &isInert}
+	})
+	if errno.Is(err, errno.NoSuchEvent) {
+		return nil, nil
+	}
+	return event, err
 }
 
 // readSettings returns the settings that a server of db would save with a definition. Only servers
@@ -89,25 +119,26 @@ func (r *Runner) readSettings(db *discovery.Database) (settings coderegistry.Set
 	}
 	err = errcode.New(errcode.NoPrimary, db.Keyspace.Name)
 	for _, shard := range witnesses {
-		if settings, err = r.readSettingsOn(shard.Primary.Pool); err == nil {
+		err = r.readRows(shard.Primary.Pool, coderegistry.SettingsSQL+" LIMIT 1", func(row []string) {
+			settings = coderegistry.SettingsOf(row)
+		})
+		if err == nil {
 			break
 		}
 	}
 	return settings, err
 }
 
-func (r *Runner) readSettingsOn(server *pool.Pool) (settings coderegistry.Settings, _ error) {
+// readRows runs a query with the session's settings, but not on its connections.
+func (r *Runner) readRows(server *pool.Pool, query string, each func(row []string)) error {
 	ctx, cancel := context.WithTimeout(r.back.WaitContext(), settingsTimeout)
 	defer cancel()
 	c, err := server.Acquire(ctx, pool.Request{Use: pool.Overflow, Settings: r.back.Settings})
 	if err != nil {
-		return settings, err
+		return err
 	}
 	defer c.Release()
-	err = c.Conn.EachRow(ctx, coderegistry.SettingsSQL+" LIMIT 1", func(row []string) {
-		settings = coderegistry.SettingsOf(row)
-	})
-	return settings, err
+	return c.Conn.EachRow(ctx, query, each)
 }
 
 // registerRenames keeps the records of views and triggers valid after x, which may be nil.

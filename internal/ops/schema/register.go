@@ -71,6 +71,10 @@ func (s *script) register(ctx context.Context) error {
 	if to := x.Stored.RenameTo; to.Name.Name != "" {
 		st.RenameTo = databaseOf(to.Schema.Name)
 	}
+	st.ReadEvent = func(ctx context.Context) (*stored.Object, error) {
+		objects, err := s.c.objectsAtHome(ctx, st.Database)
+		return stored.Index(objects)[stored.ID{Kind: stored.Event, Name: strings.ToLower(x.Name.Name.Name)}], err
+	}
 	if st.Settings, err = s.defaultSettings(ctx); err != nil {
 		return err
 	}

@@ -34,18 +34,31 @@ func newRegistry(t *testing.T) registry {
 
 func (r registry) define(definer, charset, sql string) {
 	r.t.Helper()
+	if err := r.register(definer, charset, sql, nil); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// alterEvent registers a statement on an inert event, which its server prints with a body.
+func (r registry) alterEvent(definer, sql, body string) error {
+	r.t.Helper()
+	present := object(catalog.Event, "e", "ON SCHEDULE EVERY 1 SECOND ENABLE DO "+body)
+	present.Inert = new(true)
+	return r.register(definer, "utf8mb4", sql, present)
+}
+
+func (r registry) register(definer, charset, sql string, present *tabletv1.StoredObject) error {
+	r.t.Helper()
 	mode := parse.Mode{Version: 80400}
 	tree, err := parse.Parse([]byte(sql), mode)
 	if err != nil || !coderegistry.Concerns(ddl.Of(tree)) {
 		r.t.Fatalf("%s: no definition: %v", sql, err)
 	}
-	err = coderegistry.Register(r.t.Context(), r.topo, coderegistry.Statement{
+	return coderegistry.Register(r.t.Context(), r.topo, coderegistry.Statement{
 		Database: "shop", DBName: "shop", DefaultDBName: "shop", SQL: []byte(sql), Tree: ddl.Of(tree), Mode: mode,
 		Settings: coderegistry.Settings{Charset: charset, Collation: "c"}, Definer: definer,
+		ReadEvent: func(context.Context) (*tabletv1.StoredObject, error) { return present, nil },
 	})
-	if err != nil {
-		r.t.Fatal(err)
-	}
 }
 
 func (r registry) expect(want bool, database string, code catalog.Routine) {
@@ -157,9 +170,10 @@ func TestManyNamesBeyondASCII(t *testing.T) {
 
 func TestAlterKeepsTheBody(t *testing.T) {
 	r := newRegistry(t)
-	r.define("ann", "utf8mb4", "CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO DO 1")
-	r.define("ann", "utf8mb4", "CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO DO 2") // a server refuses this
-	r.define("bob", "utf8mb4", "ALTER EVENT e RENAME TO f")
+	r.define("ann", "utf8mb4", "CREATE EVENT e ON SCHEDULE EVERY 1 SECOND DO DO 1")
+	if err := r.alterEvent("bob", "ALTER EVENT e RENAME TO f", "DO 1"); err != nil {
+		t.Fatal(err)
+	}
 	r.expect(true, "shop", catalog.Routine{Kind: catalog.Event, Name: "f", Definer: "bob@%", Body: "DO 1"})
 	r.expect(false, "shop", catalog.Routine{Kind: catalog.Event, Name: "f", Definer: "bob@%", Body: "DO 3"})
 	r.expect(false, "shop", catalog.Routine{Kind: catalog.Event, Name: "e", Definer: "bob@%", Body: "DO 1"})
@@ -170,6 +184,41 @@ func TestAlterKeepsTheBody(t *testing.T) {
 	r.expect(false, "shop", procedure)
 	r.define("bob", "utf8mb4", "ALTER PROCEDURE p SQL SECURITY DEFINER")
 	r.expect(true, "shop", procedure)
+}
+
+func TestAlterRevivesNoEarlierBody(t *testing.T) {
+	for _, c := range []struct {
+		name, reported string
+		isInDoubt      bool
+	}{
+		{"e", "DO 2", false},
+		{"一", "DO 2", false},
+		// Either the second definition has failed, or the server lies.
+		{"e", "DO 1", true},
+		{"e", "DO 3", true},
+	} {
+		r := newRegistry(t)
+		for i, name := range []string{c.name, c.name, "二"} {
+			r.define("ann", "utf8mb4", fmt.Sprintf("CREATE EVENT %s ON SCHEDULE EVERY 1 SECOND DO DO %d", name, i+1))
+		}
+		err := r.alterEvent("root", "ALTER EVENT "+c.name+" ENABLE", c.reported)
+		if errors.Is(err, coderegistry.ErrBodyInDoubt) != c.isInDoubt {
+			t.Errorf("%+v: got %v", c, err)
+		}
+		if err := r.alterEvent("root", "ALTER EVENT "+c.name+" DISABLE", c.reported); err != nil {
+			t.Errorf("%+v: it cannot be disabled: %v", c, err)
+		}
+		for _, body := range []string{"DO 1", "DO 2", "DO 3"} {
+			event := catalog.Routine{Kind: catalog.Event, Name: c.name, Definer: "root@%", Body: body}
+			r.expect(body == "DO 2" && !c.isInDoubt, "shop", event)
+		}
+	}
+
+	r := newRegistry(t)
+	r.define("root", "utf8mb4", "CREATE PROCEDURE p() SQL SECURITY INVOKER DO 1") // and dropped
+	r.define("ann", "utf8mb4", "CREATE PROCEDURE p() SQL SECURITY INVOKER DO 2")
+	r.define("ann", "utf8mb4", "ALTER PROCEDURE p SQL SECURITY DEFINER")
+	r.expect(false, "shop", catalog.Routine{Kind: catalog.Procedure, Name: "p", Definer: "root@%", Body: "DO 1"})
 }
 
 func TestPrune(t *testing.T) {

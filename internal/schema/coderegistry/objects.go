@@ -134,11 +134,11 @@ func RegisterObjects(ctx context.Context, t *topo.Topo, d Database, objects []*s
 		}
 		key := keyOf(d.Name, o.GetKind(), o.GetName())
 		st, isParsed := d.statementOf(o)
-		if isParsed {
-			added[key] = append(added[key], st.version())
-		}
 		if !isParsed || !st.isPlain(o) {
 			added[key] = append(added[key], literalVersion(o))
+		}
+		if isParsed { // this comes last, because ALTER continues from the latest version
+			added[key] = append(added[key], st.version())
 		}
 	}
 	return added.store(ctx, t, d.Name)

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move/stored"
-	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -37,6 +36,8 @@ type Statement struct {
 	Settings
 	// Definer is the server account that runs the statement, with or without its host.
 	Definer string
+	// ReadEvent returns the event of ALTER EVENT as its home reports it, or nil if there is none.
+	ReadEvent func(context.Context) (*stored.Object, error)
 }
 
 // Concerns reports whether a statement, which may be nil, must be passed to Register.
@@ -101,6 +102,7 @@ func (st Statement) attributes() version {
 // version returns the version that a statement with a body defines.
 func (st Statement) version() version {
 	v := st.attributes()
+	v.Name = nameDigest(st.Tree.Object, st.name().Name.Name)
 	if st.Tree.Object != stored.View {
 		v.Code = st.source().digestToRegister(st.Charset)
 		return v
@@ -111,7 +113,7 @@ func (st Statement) version() version {
 }
 
 // Register must precede an authorized statement for which Concerns is true. It takes the code from
-// the statement, and never from a server.
+// the statement, and never from a server. The error can be ErrBodyInDoubt.
 func Register(ctx context.Context, t *topo.Topo, st Statement) error {
 	x := st.Tree
 	name, database := st.name().Name.Name, cmp.Or(st.RenameTo, st.Database)
@@ -123,39 +125,33 @@ func Register(ctx context.Context, t *topo.Topo, st Statement) error {
 	if err != nil {
 		return err
 	}
-	// The statement keeps some parts of the object, which can be in any known version.
-	known := decode(kv.Value)
-	if len(known) == 0 && (x.Object == stored.View || ddl.DefinesEventBody(x)) {
-		known = []version{st.version()}
-	}
+	known := slices.DeleteFunc(decode(kv.Value), func(v version) bool { return v.Name != nameDigest(x.Object, name) })
 	var altered []version
-	for _, old := range known {
-		altered = append(altered, st.alter(old)...)
+	if x.Object != stored.Event {
+		altered = st.alter(known)
+	} else if altered, err = st.alterEvent(ctx, known); err != nil {
+		return err
 	}
 	return additions{key: altered}.store(ctx, t, database)
 }
 
-// alter returns what an ALTER statement can make of a version.
-func (st Statement) alter(old version) []version {
-	x, next := st.Tree, old
-	switch {
-	case x.Object == stored.View, ddl.DefinesEventBody(x):
-		next = st.version()
-	case x.Object == stored.Event: // every ALTER EVENT gives it these properties of the session
-		session := st.attributes()
-		next.Account = session.Account
-		next.Charset = session.Charset
-		next.Collation = session.Collation
+// alter returns what ALTER can make of a view or a routine, which can be in any known version.
+func (st Statement) alter(known []version) (altered []version) {
+	isView := st.Tree.Object == stored.View
+	if len(known) == 0 && isView {
+		return []version{st.version()}
 	}
-	next.Invoker = st.security() == "INVOKER" || st.security() == "" && old.Invoker
-	next.TimeZone = old.TimeZone
-	if x.Stored.Schedule == nil {
-		return []version{next}
+	for _, old := range known {
+		next := old
+		if isView {
+			next = st.version()
+		} else if old.Account != known[len(known)-1].Account {
+			continue // a routine that another user once had under this name must not get DEFINER
+		}
+		next.Invoker = st.security() == "INVOKER" || st.security() == "" && old.Invoker
+		altered = append(altered, next)
 	}
-	// Only some forms of a schedule give an event the session's time zone.
-	rescheduled := next
-	rescheduled.TimeZone = st.attributes().TimeZone
-	return []version{next, rescheduled}
+	return altered
 }
 
 // Rename is the change of a table's or a view's name within its database.

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -43,6 +44,8 @@ func (s Settings) savedWith(kind string) Settings {
 
 // version is one definition of an object.
 type version struct {
+	// Name is the result of nameDigest. No report is compared with it.
+	Name string `json:"name,omitempty"`
 	// Code is a digest of the parameters' names and the body. A view has Uses instead.
 	Code string `json:"code,omitempty"`
 	// Uses has the digests of the names that a view may use, separated by spaces.
@@ -55,6 +58,16 @@ type version struct {
 	Account string `json:"account"`
 	Invoker bool   `json:"invoker,omitempty"`
 	Settings
+}
+
+// nameDigest tells apart the routines and events whose names have the same key. It returns "" for a
+// name in ASCII, and for a view, which ALTER defines anew.
+func nameDigest(kind, name string) string {
+	const length = 12
+	if kind == stored.View || !strings.Contains(asciiOf(name), "?") {
+		return ""
+	}
+	return digestOf("name", []string{strings.ToLower(name)})[:length]
 }
 
 // report is an object as a server describes it. The zero value is in no record.
@@ -73,6 +86,7 @@ type report struct {
 func (r report) isIn(record []byte) bool {
 	return slices.ContainsFunc(decode(record), func(v version) bool {
 		wanted := r.version
+		wanted.Name = v.Name
 		wanted.Code = v.Code
 		wanted.Uses = v.Uses
 		if v.Collation == "" {
