@@ -63,7 +63,7 @@ var impureBelow = []string{
 	"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/copier", "internal/move/loader",
 	"internal/move/extsort",
 	"internal/move/tabledef", "internal/move/chunk", "internal/move/keycheck", "internal/move/external",
-	"internal/move/deferred",
+	"internal/move/deferred", "internal/move/objectdef",
 	"internal/move/applier", "internal/move/diff", "internal/move/blockers", "internal/move/shadow",
 	"internal/agent/lease/keeper", "internal/redo/newrows", "internal/redo/rowcheck", "internal/deploy/reconcile/loop",
 }

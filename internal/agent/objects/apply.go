@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/move/objectdef"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -89,7 +90,7 @@ func (d Database) applyOne(
 			if slices.ContainsFunc(slices.Concat(others, req.GetDrop()), stored.IsSequence) {
 				kinds = append(kinds, stored.Sequence)
 			}
-			list, err := d.list(ctx, c, kinds...)
+			list, err := objectdef.List(ctx, c.Client(), d.Name, kinds...)
 			if err != nil {
 				return err
 			}
@@ -139,7 +140,7 @@ func (d Database) changeDatabase(ctx context.Context, req *tabletv1.ApplyObjects
 		if d.IsHidden {
 			ddlnote.Hide(c.Client())
 		}
-		if err := c.Exec(ctx, resetSQL); err != nil {
+		if err := c.Exec(ctx, objectdef.SessionSQL); err != nil {
 			return err
 		}
 		// As with statementTimeout, the statements must end before a later request starts.
@@ -181,7 +182,7 @@ func (w *writer) drop(ctx context.Context, o *stored.Object) error {
 // replace creates an object other than a trigger, unless it exists with the same definition.
 func (w *writer) replace(ctx context.Context, o *stored.Object) error {
 	if old := w.existing[stored.IDOf(o)]; old != nil {
-		if err := describe(ctx, w.conn, old); err != nil || stored.Equal(old, o) {
+		if err := objectdef.Describe(ctx, w.conn.Client(), old); err != nil || stored.Equal(old, o) {
 			return err
 		}
 		// Replicas may be serving reads of a view, and an insert opens the sequences of its table.
@@ -222,7 +223,7 @@ func (w *writer) run(ctx context.Context, o *stored.Object, sql string) error {
 		err = w.exec(ctx, settings+", character_set_client = "+value.String(o.GetCharacterSetClient()), sql)
 	}
 	// The session is also used after a view was rejected.
-	resetErr := w.exec(ctx, resetSQL)
+	resetErr := w.exec(ctx, objectdef.SessionSQL)
 	if err == nil {
 		err = resetErr
 	}
@@ -267,7 +268,7 @@ func (w *writer) restoreCollation(ctx context.Context) error {
 		return nil
 	}
 	ctx = context.WithoutCancel(ctx)
-	return errors.Join(w.exec(ctx, resetSQL), w.useCollation(ctx, w.ownCollation))
+	return errors.Join(w.exec(ctx, objectdef.SessionSQL), w.useCollation(ctx, w.ownCollation))
 }
 
 // setStatus enables or disables an event, if it exists.
@@ -276,7 +277,8 @@ func (w *writer) setStatus(ctx context.Context, want *stored.Object) error {
 	if o == nil || o.Enabled != nil && o.GetEnabled() == want.GetEnabled() {
 		return nil
 	}
-	if err := describe(ctx, w.conn, o); err != nil || o.Problem != nil { // a one-time event may be gone
+	// A one-time event may be gone.
+	if err := objectdef.Describe(ctx, w.conn.Client(), o); err != nil || o.Problem != nil {
 		return err
 	}
 	// The check of the source has required the privilege to name this definer, or the operator's
@@ -305,7 +307,7 @@ func (w *writer) alterEvent(ctx context.Context, o *stored.Object, clause string
 
 // setTriggers replaces the triggers of tables that no application is writing.
 func (w *writer) setTriggers(ctx context.Context, tables []string, want []*stored.Object) error {
-	have, err := w.list(ctx, w.conn, stored.Trigger)
+	have, err := objectdef.List(ctx, w.conn.Client(), w.Name, stored.Trigger)
 	if err != nil {
 		return err
 	}
@@ -313,7 +315,7 @@ func (w *writer) setTriggers(ctx context.Context, tables []string, want []*store
 		if !slices.Contains(tables, o.GetTable()) {
 			continue
 		}
-		if err := describe(ctx, w.conn, o); err != nil {
+		if err := objectdef.Describe(ctx, w.conn.Client(), o); err != nil {
 			return err
 		}
 		if w.KeepsInertTriggers && stored.IsInert(o) {

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move/objectdef"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -35,7 +36,7 @@ const (
 func (d Database) HandEventsOver(ctx context.Context, names []string, log *slog.Logger) error {
 	return d.session(ctx, func(c *dba.Conn) (err error) {
 		w := &writer{Database: d, conn: c, log: log}
-		list, err := d.list(ctx, c, stored.Event)
+		list, err := objectdef.List(ctx, c.Client(), d.Name, stored.Event)
 		if err != nil {
 			return err
 		}
@@ -67,7 +68,7 @@ func (d Database) HandEventsOver(ctx context.Context, names []string, log *slog.
 // starts each execution in exactly one of the forms.
 func (w *writer) setInert(ctx context.Context, o *stored.Object, inert bool) (hasChanged bool, _ error) {
 	// A one-time event may be gone.
-	if err := describe(ctx, w.conn, o); err != nil || o.Problem != nil || o.GetInert() == inert {
+	if err := objectdef.Describe(ctx, w.conn.Client(), o); err != nil || o.Problem != nil || o.GetInert() == inert {
 		return false, err
 	}
 	o.Inert = &inert

@@ -35,8 +35,9 @@ func (r *Runner) register(q Statement) error {
 		return r.registerRenames(x)
 	}
 	db := q.Snapshot.Databases[r.databaseOfDDL(x)]
-	if db == nil || db.OnSource() {
-		return nil // the statement fails, or the import registers the code
+	// The statement fails in these cases, because only administrators define code on a source.
+	if db == nil || db.OnSource() && !r.meta.Grants().Global().Has(grant.GlobalLevel) {
+		return nil
 	}
 	err := r.admitRecord(q, db.Name)
 	if err == nil {
@@ -57,6 +58,13 @@ func (r *Runner) registerIn(db *discovery.Database, q Statement) (err error) {
 	st := coderegistry.Statement{
 		Database: db.Name, DBName: db.DBName, SQL: q.SQL, Tree: sqlddl.Of(q.Tree), Mode: r.back.Mode,
 		Definer: privilege.AccountName(definer.Name, db.Keyspace.Name),
+	}
+	if db.OnSource() { // there, administrators use the import's account, or name another one
+		st.OnSource = true
+		st.Definer = db.Import.GetSource().GetUser() + "@"
+		if named := st.Tree.Definer; named != nil && named.User != "" {
+			st.Definer = named.User + "@"
+		}
 	}
 	if current := q.Snapshot.Databases[r.back.Route.Scope.Database]; current != nil {
 		st.DefaultDBName = current.DBName

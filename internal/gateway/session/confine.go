@@ -17,12 +17,11 @@ import (
 
 // CheckRegistered implements stored.Session.
 func (h codeHost) CheckRegistered(database string, procedure *catalog.Routine) error {
-	// The source of an import is trusted, and its code gets records only when it is copied.
-	if h.s.back.Route.Snapshot().SourceDatabase(database) != nil {
-		return nil
-	}
 	// No privilege is needed to skip the rate limit, because this rarely reads etcd.
 	return h.s.meta.WithTopo(0, func(ctx context.Context) error {
+		if h.s.back.Route.Snapshot().SourceDatabase(database) != nil {
+			return h.s.shared.Code.CheckOnSource(ctx, database, procedure, h.s.shared.MariaDB)
+		}
 		return h.s.shared.Code.Check(ctx, database, procedure, "", h.s.shared.MariaDB)
 	})
 }

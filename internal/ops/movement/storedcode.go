@@ -12,7 +12,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
@@ -68,14 +70,46 @@ func Vouch(ctx context.Context, t *topo.Topo, d coderegistry.Database, objects [
 	return err
 }
 
-// vouchFor checks the objects that a part takes from its sources. The administrators of an import's
-// source are trusted.
+// vouchFor checks the objects that a part takes from its sources. That includes the source of an
+// import, which an agent reads, and whose password all agents of the keyspace have.
 func (j *Job) vouchFor(ctx context.Context, part *reshardv1.Movement, objects []*stored.Object) error {
 	source := part.GetSources()[0]
 	if IsExternal(source) {
-		return nil
+		known := stored.Index(part.GetObjects())
+		objects = slices.Clone(objects)
+		for i, o := range objects {
+			if external.IsSubstitute(o.GetDefiner()) {
+				objects[i] = inPlaceOfSubstitute(o, known[stored.IDOf(o)])
+			}
+		}
 	}
 	return Vouch(ctx, j.Topo, databaseOf(source), objects)
+}
+
+// inPlaceOfSubstitute returns an object as it is registered if its definer on a source is a
+// substitute account. Only agents know the name of that account. The object returns to the shards
+// with its original definer, or without one as the owner's. moved may be nil.
+func inPlaceOfSubstitute(o *stored.Object, moved *reshardv1.MovedObject) *stored.Object {
+	definer := moved.GetOriginalDefiner()
+	if definer == "" || external.IsSubstitute(definer) {
+		definer = external.SubstitutePrefix + "@%"
+	}
+	return stored.Destination{}.Translate(o, definer)
+}
+
+// withSubstitutes adds the forms in which objects that return to a source may be read there.
+func withSubstitutes(part *reshardv1.Movement, objects []*stored.Object) []*stored.Object {
+	known := stored.Index(part.GetObjects())
+	var substituted []*stored.Object
+	for _, o := range objects {
+		// The code of one user must not get a record in the name of another.
+		form := inPlaceOfSubstitute(o, known[stored.IDOf(o)])
+		needsSubstitute := strings.HasPrefix(o.GetDefiner(), flavor.AccountPrefix)
+		if o.GetMayReplaceDefiner() && (needsSubstitute || external.IsSubstitute(form.GetDefiner())) {
+			substituted = append(substituted, form)
+		}
+	}
+	return slices.Concat(objects, substituted)
 }
 
 // readSources returns the selected objects of each source of a part. first is the index of the one
@@ -103,7 +137,7 @@ func (r *review) readSources(
 }
 
 func databaseOf(e *reshardv1.MovementEnd) coderegistry.Database {
-	return coderegistry.Database{Name: move.DatabaseOf(e), DBName: e.GetDatabase()}
+	return coderegistry.Database{Name: move.DatabaseOf(e), DBName: e.GetDatabase(), OnSource: IsExternal(e)}
 }
 
 // registrar records the objects that enter another database, or get another definer. It is safe
@@ -118,7 +152,7 @@ type registrar struct {
 func (r *registrar) register(
 	ctx context.Context, t *topo.Topo, part *reshardv1.Movement, shard *reshardv1.MovementEnd, objects []*stored.Object,
 ) error {
-	if len(objects) == 0 || IsExternal(shard) {
+	if len(objects) == 0 {
 		return nil
 	}
 	database := databaseOf(move.EndOn(part.GetTargets(), shard))
@@ -140,11 +174,14 @@ func (r *registrar) register(
 			continue
 		}
 		// A target replaces a collation that only the other flavor has.
-		if IsExternal(part.GetSources()[0]) {
+		if IsExternal(part.GetSources()[0]) || IsExternal(shard) {
 			o = proto.CloneOf(o)
 			o.CollationConnection = nil
 		}
 		added = append(added, o)
+	}
+	if IsExternal(shard) {
+		added = withSubstitutes(part, added)
 	}
 	if err := coderegistry.RegisterObjects(ctx, t, database, added); err != nil {
 		return err

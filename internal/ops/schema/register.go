@@ -194,7 +194,7 @@ func (c Client) checkEventsRegistered(
 // while isResponsible returns true.
 func (c Client) PruneCode(ctx context.Context, isResponsible func() bool) {
 	const interval = 3 * time.Hour
-	pruner := coderegistry.Pruner{Topo: c.Topo, Objects: c.objectsAtHome}
+	pruner := coderegistry.Pruner{Topo: c.Topo, Objects: c.objectsToKeep}
 	for retry.Sleep(ctx, interval) == nil {
 		if !isResponsible() {
 			continue
@@ -223,7 +223,22 @@ func (c Client) longestTrashPeriod(ctx context.Context) (longest time.Duration, 
 	return longest, err
 }
 
-// objectsAtHome implements coderegistry.Pruner.Objects.
+// objectsToKeep implements coderegistry.Pruner.Objects.
+func (c Client) objectsToKeep(ctx context.Context, database string) ([]*tabletv1.StoredObject, error) {
+	imports, err := c.Topo.Imports(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, rec := range imports {
+		// The shards get its triggers only at the switch.
+		if slices.Contains(rec.GetDatabases().GetList(), database) {
+			return nil, fmt.Errorf("workflow %s imports database %s", rec.GetWorkflow(), database)
+		}
+	}
+	return c.objectsAtHome(ctx, database)
+}
+
+// objectsAtHome returns no objects if the database does not exist.
 func (c Client) objectsAtHome(ctx context.Context, database string) ([]*tabletv1.StoredObject, error) {
 	const timeout = time.Minute
 	ctx, cancel := context.WithTimeout(ctx, timeout)

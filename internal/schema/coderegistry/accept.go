@@ -25,6 +25,7 @@ const (
 	maxRefusalBytes = 256 << 10
 	// maxNamed limits the objects that a message names.
 	maxNamed = 20
+	onSource = "source"
 )
 
 func refusalKey(database string) string { return databaseRange(database) + "refused" }
@@ -46,9 +47,14 @@ func (r *Refusal) Unwrap() error {
 	return errcode.New(errcode.UnvouchedCode, r.database, r.Objects, r.Remedy)
 }
 
-// encodeRefusal stores the database's name on the servers as the only one in Databases.
+// encodeRefusal stores the database's name on the servers in Databases. On the source of an
+// import, onSource follows it.
 func encodeRefusal(d Database, objects []*stored.Object) ([]byte, error) {
-	plain, err := proto.Marshal(&tabletv1.ReadObjectsResponse{Objects: objects, Databases: []string{d.DBName}})
+	names := []string{d.DBName}
+	if d.OnSource {
+		names = append(names, onSource)
+	}
+	plain, err := proto.Marshal(&tabletv1.ReadObjectsResponse{Objects: objects, Databases: names})
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +116,8 @@ func Accept(ctx context.Context, t *topo.Topo, database, digest string, dryRun b
 	}
 	// The refusal stays, so that the command can be repeated.
 	if !dryRun {
-		d := Database{database, append(refused.GetDatabases(), database)[0]}
+		names := append(refused.GetDatabases(), "", "")
+		d := Database{Name: database, DBName: names[0], OnSource: names[1] == onSource}
 		err = RegisterObjects(ctx, t, d, refused.GetObjects())
 	}
 	return refused.GetObjects(), err

@@ -204,6 +204,13 @@ func (r *Registry) Check(
 	return r.check(ctx, database, code.Kind, code.Name, reportOfRoutine(code, timeZone, isMariaDB))
 }
 
+// CheckOnSource is Check for a procedure that the source of an import reports.
+func (r *Registry) CheckOnSource(ctx context.Context, database string, code *catalog.Routine, isMariaDB bool) error {
+	reported := reportOfRoutine(code, "", isMariaDB)
+	reported.OnSource = true
+	return r.check(ctx, database, code.Kind, code.Name, reported)
+}
+
 // CheckTrigger is Check for a trigger of a table, with its original body.
 func (r *Registry) CheckTrigger(
 	ctx context.Context, database, table string, trigger *catalog.Trigger, isMariaDB bool,

@@ -28,7 +28,7 @@ func (st Statement) alterEvent(ctx context.Context, known []version) ([]version,
 	if present == nil || err != nil { // without an event, the statement fails
 		return nil, err
 	}
-	shown, isParsed := Database{st.Database, st.DBName}.statementOf(present)
+	shown, isParsed := Database{Name: st.Database, DBName: st.DBName}.statementOf(present)
 	old, isKnown := version{}, false
 	if isParsed {
 		old, isKnown = shown.findEvent(known)

@@ -16,10 +16,14 @@ import (
 // This file compares the records with the objects that agents read, and that workflows copy.
 
 // Database names a database for clients and on the servers.
-type Database struct{ Name, DBName string }
+type Database struct {
+	Name, DBName string
+	// OnSource is true for the database on the source of an import.
+	OnSource bool
+}
 
 // DatabaseOf returns the names of d.
-func DatabaseOf(d *topo.Database) Database { return Database{d.Name, d.DBName} }
+func DatabaseOf(d *topo.Database) Database { return Database{Name: d.Name, DBName: d.DBName} }
 
 func settingsOf(o *stored.Object) Settings {
 	return Settings{o.GetSqlMode(), o.GetCharacterSetClient(), o.GetCollationConnection(), o.GetTimeZone()}
@@ -42,7 +46,7 @@ func (d Database) statementOf(o *stored.Object) (Statement, bool) {
 	}
 	st := Statement{
 		Database: d.Name, DBName: d.DBName, SQL: sql, Tree: tree, Mode: mode, Settings: settingsOf(o),
-		Definer: o.GetDefiner(),
+		Definer: o.GetDefiner(), OnSource: d.OnSource,
 	}
 	return st, tree.Verb == "CREATE" && tree.Object == o.GetKind()
 }
@@ -98,11 +102,11 @@ func (st Statement) hasOnlyKnownQueries() bool {
 
 // literalVersion is the version of an object that is not plain. It covers each byte, except for the
 // status of an event.
-func literalVersion(o *stored.Object) version {
+func (d Database) literalVersion(o *stored.Object) version {
 	sql := stored.Destination{}.Translate(stored.WithOriginalBody(o), o.GetDefiner()).GetSql()
 	return version{
 		Code:    digestOf("literal", []string{o.GetTable(), string(sql)}),
-		Account: accountOf(o.GetDefiner()), Settings: settingsOf(o).savedWith(o.GetKind()),
+		Account: accountOf(o.GetDefiner()), Settings: settingsOf(o).savedWith(o.GetKind()), OnSource: d.OnSource,
 	}
 }
 
@@ -111,7 +115,7 @@ func (r Records) Has(d Database, o *stored.Object) bool {
 	record := r[keyOf(d.Name, o.GetKind(), o.GetName())]
 	st, isParsed := d.statementOf(o)
 	if !isParsed || !st.isPlain(o) {
-		literal := literalVersion(o)
+		literal := d.literalVersion(o)
 		return report{version: literal, codes: []string{literal.Code}}.isIn(record)
 	}
 	if o.GetKind() != stored.View {
@@ -125,7 +129,7 @@ func (r Records) Has(d Database, o *stored.Object) bool {
 func isCode(o *stored.Object) bool { return !stored.IsSequence(o) && len(o.GetSql()) > 0 }
 
 // RegisterObjects registers objects that an agent has read, or copies of those. They must have
-// passed Vouch or Has, or come from the source of an import.
+// passed Vouch or Has, or come from the source of an import before any agent has its password.
 func RegisterObjects(ctx context.Context, t *topo.Topo, d Database, objects []*stored.Object) error {
 	added := additions{}
 	for _, o := range objects {
@@ -135,7 +139,7 @@ func RegisterObjects(ctx context.Context, t *topo.Topo, d Database, objects []*s
 		key := keyOf(d.Name, o.GetKind(), o.GetName())
 		st, isParsed := d.statementOf(o)
 		if !isParsed || !st.isPlain(o) {
-			added[key] = append(added[key], literalVersion(o))
+			added[key] = append(added[key], d.literalVersion(o))
 		}
 		if isParsed { // this comes last, because ALTER continues from the latest version
 			added[key] = append(added[key], st.version())

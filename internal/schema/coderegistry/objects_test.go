@@ -125,6 +125,28 @@ func TestTextThatServersReadDifferently(t *testing.T) {
 	}
 }
 
+// An account of an import's source is not the cluster's user with its name.
+func TestRecordsOfSourceStayApart(t *testing.T) {
+	r, source := newRegistry(t), coderegistry.Database{Name: "shop", DBName: "shop", OnSource: true}
+	o := object(stored.Procedure, "p", "() DO 1")
+	if err := coderegistry.RegisterObjects(t.Context(), r.topo, source, []*stored.Object{o}); err != nil {
+		t.Fatal(err)
+	}
+	if r.has(o) {
+		t.Error("a shard may copy it")
+	}
+	for body, isGenuine := range map[string]bool{"DO 1": true, "DO 2": false} {
+		code := catalog.Routine{
+			Kind: catalog.Procedure, Name: "p", Definer: "ann@%", Body: body,
+			Charsets: catalog.CodeCharsets{Client: "utf8mb4", Connection: "c"},
+		}
+		r.expect(false, "shop", code)
+		if err := r.asked.CheckOnSource(t.Context(), "shop", &code, false); (err == nil) != isGenuine {
+			t.Errorf("%s: got %v", body, err)
+		}
+	}
+}
+
 func TestSequenceMustBeOne(t *testing.T) {
 	forged := &stored.Object{Kind: new(stored.Sequence), Name: new("s"), Sql: []byte("DROP DATABASE shop")}
 	r := newRegistry(t)

@@ -36,6 +36,8 @@ type Statement struct {
 	Settings
 	// Definer is the server account that runs the statement, with or without its host.
 	Definer string
+	// OnSource is true if the source of an import runs it.
+	OnSource bool
 	// ReadEvent returns the event of ALTER EVENT as its home reports it, or nil if there is none.
 	ReadEvent func(context.Context) (*stored.Object, error)
 }
@@ -91,7 +93,7 @@ func (st Statement) attributes() version {
 	x := st.Tree
 	v := version{
 		Header: st.header(), Account: accountOf(st.Definer), Invoker: st.security() == "INVOKER",
-		Settings: st.savedWith(x.Object),
+		Settings: st.savedWith(x.Object), OnSource: st.OnSource,
 	}
 	if x.Object == stored.Trigger && len(x.Tables) > 0 {
 		v.Table = asciiOf(x.Tables[0].Name.Name)
@@ -125,7 +127,9 @@ func Register(ctx context.Context, t *topo.Topo, st Statement) error {
 	if err != nil {
 		return err
 	}
-	known := slices.DeleteFunc(decode(kv.Value), func(v version) bool { return v.Name != nameDigest(x.Object, name) })
+	known := slices.DeleteFunc(decode(kv.Value), func(v version) bool {
+		return v.Name != nameDigest(x.Object, name) || v.OnSource != st.OnSource
+	})
 	var altered []version
 	if x.Object != stored.Event {
 		altered = st.alter(known)

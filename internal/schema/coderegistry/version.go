@@ -57,6 +57,9 @@ type version struct {
 	// Account is the server account of the definer, without its host.
 	Account string `json:"account"`
 	Invoker bool   `json:"invoker,omitempty"`
+	// OnSource is true for code on the source of an import. Its Account is one of that server, and
+	// must not pass for a user of the cluster with the same name.
+	OnSource bool `json:"on_source,omitempty"`
 	Settings
 }
 

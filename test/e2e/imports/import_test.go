@@ -46,6 +46,7 @@ func TestImport(t *testing.T) {
 				testenv.Require(t, testenv.Full) // the switch must wait after its direct writes
 				fx.sub(t).attackThroughSource(s)
 			})
+			t.Run("forged code", func(t *testing.T) { fx.sub(t).forgeOnSource(s) })
 			// This connection stays open on the other gateway while the sides change.
 			reader, err := fx.appOnLastGateway().Conn(t.Context())
 			must(t, err)
@@ -125,6 +126,24 @@ func (fx *fixture) attackThroughSource(s *source) {
 	}
 	if len(s.forwardingAccounts()) != want {
 		t.Errorf("one user has the accounts %v", s.forwardingAccounts())
+	}
+}
+
+// forgeOnSource changes the source's code as a stolen host could. A switch must not copy that until
+// it is accepted. The code from a gateway must survive the switches that follow.
+func (fx *fixture) forgeOnSource(s *source) {
+	t := fx.t
+	exec(t, s.root, "CREATE DEFINER = owner PROCEDURE shop.forged() SQL SECURITY INVOKER DO 666")
+	exec(t, fx.DB("shop"), "CREATE PROCEDURE honest() DO 1", "CREATE VIEW plain AS SELECT * FROM orders")
+	_, _ = fx.Try(createArgs(s)...) // a repeated request must register nothing
+	out, err := fx.Try("workflow", "switch-traffic", "legacy", "--allow-direct-writes", "--dry-run")
+	refusal := fmt.Sprint(out, err)
+	accept := regexp.MustCompile(`schema apply shop --accept-code \w+`).FindString(refusal)
+	if accept == "" {
+		t.Fatalf("the switch would copy the forged procedure: %s", refusal)
+	}
+	if review := fx.Pelorus(strings.Fields(accept)...); strings.Count(review, "CREATE ") != 1 {
+		t.Errorf("the review shows %s", review)
 	}
 }
 

@@ -116,5 +116,5 @@ func (fx *fixture) plantInView(s *source) {
 	})
 	wantSame(t, "the accounts that have run the function",
 		rows(t, s.root, "SELECT DISTINCT SUBSTRING_INDEX(account, '@', 1) FROM private.ran"), []string{appUser})
-	exec(t, direct, "DROP VIEW trap", "DROP FUNCTION bait")
+	exec(t, direct, "DROP VIEW trap", "DROP FUNCTION bait", "DROP FUNCTION loaded")
 }

@@ -86,6 +86,12 @@ func (r Requests) Create(
 	if result.NeedsWorkerAccount {
 		server.WorkerUser = new(external.WorkerUser(req.GetId(), server))
 	}
+	// A dry run checks the code too. After an obstacle, such as a missing privilege, this can fail.
+	if server.Flavor != nil {
+		if codeErr := r.registerCode(ctx, req.GetId(), server, names, result); codeErr != nil && err == nil {
+			return run.Request{}, nil, preflight.Report(codeErr)
+		}
+	}
 	// The workflow lists these together with the obstacles of the tables.
 	if _, hasObstacles := errors.AsType[*preflight.ReportError](err); hasObstacles && server.Flavor != nil {
 		err = nil
