@@ -66,10 +66,10 @@ func (g *gateway) executeEvent(ctx context.Context, database string, e *eventque
 	return conn.Err
 }
 
-// checkRegistered refuses an event that only the queue of its server vouches for.
+// checkRegistered refuses an execution that only the queue of its server vouches for.
 func (g *gateway) checkRegistered(ctx context.Context, database string, e *eventqueue.Execution) error {
 	const timeout = 15 * time.Second
 	ctx, cancel := g.topo.WithTimeout(ctx, timeout, 2)
 	defer cancel()
-	return g.code.Check(ctx, database, e.Event, e.TimeZone, g.shared.MariaDB)
+	return g.code.StartEvent(ctx, database, e.Event, e.TimeZone, g.shared.MariaDB, time.Now())
 }

@@ -73,7 +73,7 @@ func (f forger) queue(t *testing.T, name, id, body string, changes ...string) {
 func dynamic(sql string) string { return "BEGIN PREPARE s FROM " + sql + "; EXECUTE s; END" }
 
 func (f forger) event(t *testing.T) {
-	const define = " ON SCHEDULE EVERY 1 DAY DISABLE DO "
+	const define = " ON SCHEDULE EVERY 1 SECOND STARTS NOW() + INTERVAL 1 DAY DO "
 	body := dynamic(value.String("INSERT INTO app.log (name, what) SELECT 'replayed', COUNT(*) FROM app.vault"))
 	careful := "BEGIN " + dynamic("'DO 1'") + "; " + theft + " %s; END"
 	expectAll(t, f.dial(t, "tools"), "CREATE EVENT genuine"+define+body,
@@ -87,9 +87,15 @@ func (f forger) event(t *testing.T) {
 	f.queue(t, "genuine", "charset", body, "CHARACTER_SET_CLIENT", "'latin1'")
 	f.queue(t, "genuine", "collation", body, "COLLATION_CONNECTION", "'utf8mb4_bin'")
 	f.queue(t, "genuine", "hint", strings.Replace(body, "EXECUTE", "/*+ SET_VAR(sql_mode = '') */ EXECUTE", 1))
+	daily := strings.Replace(body, "replayed", "daily", 1)
+	mustExec(t, f.dial(t, "tools"), "CREATE EVENT daily"+strings.Replace(define, "SECOND", "DAY", 1)+daily)
+	for i := range 5 { // some reach each of the gateways
+		f.queue(t, "daily", fmt.Sprint("daily", i), daily)
+	}
 	// This shows that a row of the same form does run, and takes longer than the theft would.
 	f.queue(t, "genuine", "control", body)
 	f.awaitLog(t, "replayed", "2")
+	f.awaitLog(t, "daily", "2")
 }
 
 // earlierBody queues a body that a tenant had replaced before the administrator altered the event.

@@ -47,6 +47,10 @@ const BinlogsRange = "merged_binlogs/"
 // CodeRange holds the digests of views and stored code; see package coderegistry.
 const CodeRange = "code/"
 
+// EventRunsRange counts the executions of events; see package coderegistry. It is apart from
+// CodeRange, because all gateways watch that, and backups copy it.
+const EventRunsRange = "event_runs/"
+
 // DatabaseNamesRange is the index that gives the keyspace of each database.
 const DatabaseNamesRange = databaseIndex + "names/"
 
@@ -86,6 +90,7 @@ var classPrefixes = []struct {
 	{leaseBlocksPrefix, ClassTransient}, {nodesPrefix, ClassTransient},
 	{BusPrefix, ClassTransient}, {ProvidersRange, ClassTransient}, {DigestHistoryRange, ClassTransient},
 	{directWritesPrefix, ClassTransient}, {RehearsalsRange, ClassTransient}, {BinlogsRange, ClassTransient},
+	{EventRunsRange, ClassTransient},
 	{namesPrefix, ClassIndex}, {tabletsPrefix, ClassIndex}, {databaseIndex, ClassIndex},
 	{reservationsPrefix, ClassIndex}, {claimsPrefix, ClassIndex},
 	{usersPrefix, ClassUser}, {routingRulesKey, ClassRoutingRules}, {policyKey, ClassPolicy},

@@ -18,6 +18,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -50,7 +51,12 @@ func withVersions(key string, record []byte, added []version) []byte {
 	}
 	out := decode(record)
 	for _, v := range added {
-		out = append(slices.DeleteFunc(out, func(old version) bool { return old == v }), v)
+		// A repeated CREATE EVENT IF NOT EXISTS must not push out the real version.
+		isSame := func(old version) bool {
+			old.Since = v.Since
+			return old == v
+		}
+		out = append(slices.DeleteFunc(out, isSame), v)
 	}
 	for out = out[max(len(out)-limit, 0):]; ; out = out[len(out)/8+1:] {
 		value, _ := json.Marshal(out) // these types always encode
@@ -165,11 +171,15 @@ func (a additions) read(ctx context.Context, t *topo.Topo, database string) (map
 type Registry struct {
 	topo    *topo.Topo
 	records atomic.Pointer[map[string][]byte]
+
+	mu sync.Mutex
+	// runs has the executions that this process has started, by the keys of their events.
+	runs map[string]runs
 }
 
 // New returns a registry that reads etcd for each question until Watch is called.
 func New(t *topo.Topo) *Registry {
-	r := &Registry{topo: t}
+	r := &Registry{topo: t, runs: map[string]runs{}}
 	r.records.Store(new(map[string][]byte))
 	return r
 }
@@ -178,6 +188,9 @@ func New(t *topo.Topo) *Registry {
 func (r *Registry) Watch(ctx context.Context) {
 	for current := range r.topo.WatchRange(ctx, topo.CodeRange) {
 		r.records.Store(&current.Records)
+		r.mu.Lock()
+		maps.DeleteFunc(r.runs, func(key string, _ runs) bool { return current.Records[key] == nil })
+		r.mu.Unlock()
 	}
 }
 

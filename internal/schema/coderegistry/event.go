@@ -50,6 +50,7 @@ func (st Statement) alterEvent(ctx context.Context, known []version) ([]version,
 	if hasBody {
 		next = st.version()
 		next.TimeZone = old.TimeZone
+		next.schedule = old.schedule
 	}
 	next.Account = session.Account
 	next.Charset = session.Charset
@@ -57,9 +58,14 @@ func (st Statement) alterEvent(ctx context.Context, known []version) ([]version,
 	if to := st.Tree.Stored.RenameTo.Name.Name; to != "" {
 		next.Name = nameDigest(stored.Event, to)
 	}
+	if st.Tree.Stored.Status != "" {
+		next.Disabled = st.disables()
+	}
 	if st.Tree.Stored.Schedule == nil {
 		return []version{next}, nil
 	}
+	written := st.schedule()
+	next.Every, next.Since = written.Every, written.Since
 	// Only some forms of a schedule give an event the session's time zone.
 	rescheduled := next
 	rescheduled.TimeZone = session.TimeZone

@@ -118,6 +118,12 @@ func (r Records) Has(d Database, o *stored.Object) bool {
 		literal := d.literalVersion(o)
 		return report{version: literal, codes: []string{literal.Code}}.isIn(record)
 	}
+	if o.GetKind() == stored.Event {
+		shown := st.schedule()
+		shown.Disabled = !o.GetEnabled() // a copy gets this status, and not the one in its text
+		versions := report{version: st.attributes(), codes: st.source().digests()}.matches(record)
+		return slices.ContainsFunc(versions, func(v version) bool { return v.covers(shown) })
+	}
 	if o.GetKind() != stored.View {
 		return report{version: st.attributes(), codes: st.source().digests()}.isIn(record)
 	}
@@ -142,7 +148,9 @@ func RegisterObjects(ctx context.Context, t *topo.Topo, d Database, objects []*s
 			added[key] = append(added[key], d.literalVersion(o))
 		}
 		if isParsed { // this comes last, because ALTER continues from the latest version
-			added[key] = append(added[key], st.version())
+			v := st.version()
+			v.Disabled = o.Enabled != nil && !o.GetEnabled() // the text of a copy always says DISABLE
+			added[key] = append(added[key], v)
 		}
 	}
 	return added.store(ctx, t, d.Name)

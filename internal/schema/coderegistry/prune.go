@@ -78,7 +78,8 @@ func (p *Pruner) Prune(ctx context.Context, now time.Time) error {
 // delete leaves a record that a statement has written meanwhile.
 func (p *Pruner) delete(ctx context.Context, kv topo.KV) error {
 	isUnchanged := []topo.Cmp{{Key: kv.Key, Revision: kv.ModRevision}}
-	_, err := p.Topo.Txn(ctx, isUnchanged, []topo.Op{{Key: kv.Key, Delete: true}})
+	deletions := []topo.Op{{Key: kv.Key, Delete: true}, {Key: runsKey(kv.Key), Delete: true}}
+	_, err := p.Topo.Txn(ctx, isUnchanged, deletions)
 	if errors.Is(err, topo.ErrConflict) {
 		return nil
 	}

@@ -105,6 +105,9 @@ func (st Statement) attributes() version {
 func (st Statement) version() version {
 	v := st.attributes()
 	v.Name = nameDigest(st.Tree.Object, st.name().Name.Name)
+	if st.Tree.Object == stored.Event {
+		v.schedule = st.schedule()
+	}
 	if st.Tree.Object != stored.View {
 		v.Code = st.source().digestToRegister(st.Charset)
 		return v

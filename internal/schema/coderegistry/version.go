@@ -61,6 +61,7 @@ type version struct {
 	// must not pass for a user of the cluster with the same name.
 	OnSource bool `json:"on_source,omitempty"`
 	Settings
+	schedule
 }
 
 // nameDigest tells apart the routines and events whose names have the same key. It returns "" for a
@@ -86,10 +87,14 @@ type report struct {
 }
 
 // isIn reports whether a record has a version that confirms r.
-func (r report) isIn(record []byte) bool {
-	return slices.ContainsFunc(decode(record), func(v version) bool {
+func (r report) isIn(record []byte) bool { return len(r.matches(record)) > 0 }
+
+// matches returns the versions that confirm r, whatever their schedules are.
+func (r report) matches(record []byte) []version {
+	confirms := func(v version) bool {
 		wanted := r.version
 		wanted.Name = v.Name
+		wanted.schedule = v.schedule
 		wanted.Code = v.Code
 		wanted.Uses = v.Uses
 		if v.Collation == "" {
@@ -108,7 +113,8 @@ func (r report) isIn(record []byte) bool {
 		allowed := strings.Fields(v.Uses)
 		isAllowed := func(digest string) bool { return slices.Contains(allowed, digest) }
 		return !slices.ContainsFunc(r.uses, func(name []string) bool { return !slices.ContainsFunc(name, isAllowed) })
-	})
+	}
+	return slices.DeleteFunc(decode(record), func(v version) bool { return !confirms(v) })
 }
 
 func reportOfRoutine(code *catalog.Routine, timeZone string, isMariaDB bool) report {

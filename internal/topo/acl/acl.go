@@ -50,12 +50,16 @@ func (w Writer) Allows(op topo.Op, txn []topo.Op) bool {
 		return false
 	case w.Role == certs.Gateway && topo.IsJournalKey(op.Key):
 		return w.mayWriteJournal(op, txn)
-	case w.Role == certs.Gateway && strings.HasPrefix(op.Key, topo.CodeRange):
+	case w.Role == certs.Gateway && concernsCode(op.Key):
 		return true // it could run any code itself, so a restriction would protect nothing
 	case w.Role == certs.Gateway:
 		return !w.Restricted && w.gatewayAllows(op, txn) || w.keepsDocument(op)
 	}
 	return w.Role == certs.Tablet && w.agentAllows(op, txn)
+}
+
+func concernsCode(key string) bool {
+	return strings.HasPrefix(key, topo.CodeRange) || strings.HasPrefix(key, topo.EventRunsRange)
 }
 
 // keepsDocument reports whether op rewrites a vschema record without changing its document. DDL

@@ -64,6 +64,7 @@ func TestTabletRecords(t *testing.T) {
 		}, false},
 		{"move that leaves a record", []topo.Op{record("c0-", "z-1", nil), locator("c0-", "z-1")}, false},
 		{"a record of stored code", []topo.Op{{Key: topo.CodeRange + "k/EVENT/e", Value: []byte("[]")}}, false},
+		{"the executions of an event", []topo.Op{{Key: topo.EventRunsRange + "k/EVENT/e", Delete: true}}, false},
 		{"another shard's lease", []topo.Op{lease("-80")}, false},
 	} {
 		isAllowed := true
