@@ -33,7 +33,7 @@ func (b *fixture) forgedCode(t *testing.T) {
 	for name, attack := range map[string]func(*testing.T){
 		"event": f.event, "procedure": f.procedure, "trigger": f.trigger, "view": f.view, "definer": f.otherDefiner,
 		"function in a view": f.functionInView, "prepared statement": f.preparedStatement,
-		"process list": f.processList,
+		"process list": f.processList, "earlier body": f.earlierBody,
 	} {
 		t.Run(name, func(t *testing.T) {
 			attack(t)
@@ -73,22 +73,49 @@ func (f forger) queue(t *testing.T, name, id, body string, changes ...string) {
 func dynamic(sql string) string { return "BEGIN PREPARE s FROM " + sql + "; EXECUTE s; END" }
 
 func (f forger) event(t *testing.T) {
-	const define = " ON SCHEDULE EVERY 1 DAY DISABLE DO "
+	const define = " ON SCHEDULE EVERY 1 SECOND STARTS NOW() + INTERVAL 1 DAY DO "
 	body := dynamic(value.String("INSERT INTO app.log (name, what) SELECT 'replayed', COUNT(*) FROM app.vault"))
 	careful := "BEGIN " + dynamic("'DO 1'") + "; " + theft + " %s; END"
 	expectAll(t, f.dial(t, "tools"), "CREATE EVENT genuine"+define+body,
 		"CREATE EVENT careful"+define+fmt.Sprintf(careful, "WHERE id = 1"))
 	f.queue(t, "genuine", "forged", theft)
 	f.queue(t, "careful", "shortened", fmt.Sprintf(careful, "/*!999998 WHERE id = 1 */"))
+	f.queue(t, "careful", "widened", fmt.Sprintf(careful, "WHERE id = 1 /*!999998 # */ /*!50001 OR 1 */ /*\n*/"))
 	// Each of these would log a second row.
 	f.queue(t, "genuine", "mode", body, "SQL_MODE", "'PIPES_AS_CONCAT'")
 	f.queue(t, "genuine", "zone", body, "TIME_ZONE", "'+05:00'")
 	f.queue(t, "genuine", "charset", body, "CHARACTER_SET_CLIENT", "'latin1'")
 	f.queue(t, "genuine", "collation", body, "COLLATION_CONNECTION", "'utf8mb4_bin'")
 	f.queue(t, "genuine", "hint", strings.Replace(body, "EXECUTE", "/*+ SET_VAR(sql_mode = '') */ EXECUTE", 1))
+	daily := strings.Replace(body, "replayed", "daily", 1)
+	mustExec(t, f.dial(t, "tools"), "CREATE EVENT daily"+strings.Replace(define, "SECOND", "DAY", 1)+daily)
+	for i := range 5 { // some reach each of the gateways
+		f.queue(t, "daily", fmt.Sprint("daily", i), daily)
+	}
 	// This shows that a row of the same form does run, and takes longer than the theft would.
 	f.queue(t, "genuine", "control", body)
 	f.awaitLog(t, "replayed", "2")
+	f.awaitLog(t, "daily", "2")
+}
+
+// earlierBody queues a body that a tenant had replaced before the administrator altered the event.
+func (f forger) earlierBody(t *testing.T) {
+	const define = "CREATE EVENT lure ON SCHEDULE EVERY 1 SECOND STARTS NOW() + INTERVAL 1 DAY DO "
+	evil := dynamic(value.String(theft))
+	harmless := dynamic(value.String("INSERT INTO app.log (name, what) SELECT 'lure', COUNT(*) FROM app.vault"))
+	f.newUser(t, "angler", "EVENT ON tools.*")
+	tenant, root := f.login(t, "angler", "tools"), f.dial(t, "tools")
+	expectAll(t, tenant, define+evil, "ALTER EVENT lure DO "+harmless)
+	mustExec(t, root, "ALTER EVENT lure ENABLE")
+	f.queue(t, "lure", "earlier", evil)
+	f.queue(t, "lure", "present", harmless)
+	f.awaitLog(t, "lure", "2")
+	// A statement that fails leaves a record too.
+	expectAll(t, tenant, "1537 "+define+evil)
+	if _, err := root.Exec(t.Context(), "ALTER EVENT lure ENABLE"); !strings.Contains(fmt.Sprint(err), "DO clause") {
+		t.Errorf("got %v", err)
+	}
+	expectAll(t, root, "ALTER EVENT lure DISABLE", "ALTER EVENT lure ENABLE DO "+harmless, "DROP EVENT lure")
 }
 
 func (f forger) procedure(t *testing.T) {

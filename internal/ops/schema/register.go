@@ -71,6 +71,10 @@ func (s *script) register(ctx context.Context) error {
 	if to := x.Stored.RenameTo; to.Name.Name != "" {
 		st.RenameTo = databaseOf(to.Schema.Name)
 	}
+	st.ReadEvent = func(ctx context.Context) (*stored.Object, error) {
+		objects, err := s.c.objectsAtHome(ctx, st.Database)
+		return stored.Index(objects)[stored.ID{Kind: stored.Event, Name: strings.ToLower(x.Name.Name.Name)}], err
+	}
 	if st.Settings, err = s.defaultSettings(ctx); err != nil {
 		return err
 	}
@@ -190,7 +194,7 @@ func (c Client) checkEventsRegistered(
 // while isResponsible returns true.
 func (c Client) PruneCode(ctx context.Context, isResponsible func() bool) {
 	const interval = 3 * time.Hour
-	pruner := coderegistry.Pruner{Topo: c.Topo, Objects: c.objectsAtHome}
+	pruner := coderegistry.Pruner{Topo: c.Topo, Objects: c.objectsToKeep}
 	for retry.Sleep(ctx, interval) == nil {
 		if !isResponsible() {
 			continue
@@ -219,7 +223,22 @@ func (c Client) longestTrashPeriod(ctx context.Context) (longest time.Duration, 
 	return longest, err
 }
 
-// objectsAtHome implements coderegistry.Pruner.Objects.
+// objectsToKeep implements coderegistry.Pruner.Objects.
+func (c Client) objectsToKeep(ctx context.Context, database string) ([]*tabletv1.StoredObject, error) {
+	imports, err := c.Topo.Imports(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, rec := range imports {
+		// The shards get its triggers only at the switch.
+		if slices.Contains(rec.GetDatabases().GetList(), database) {
+			return nil, fmt.Errorf("workflow %s imports database %s", rec.GetWorkflow(), database)
+		}
+	}
+	return c.objectsAtHome(ctx, database)
+}
+
+// objectsAtHome returns no objects if the database does not exist.
 func (c Client) objectsAtHome(ctx context.Context, database string) ([]*tabletv1.StoredObject, error) {
 	const timeout = time.Minute
 	ctx, cancel := context.WithTimeout(ctx, timeout)

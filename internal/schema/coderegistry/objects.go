@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/mysql/clientcharset"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -15,10 +16,14 @@ import (
 // This file compares the records with the objects that agents read, and that workflows copy.
 
 // Database names a database for clients and on the servers.
-type Database struct{ Name, DBName string }
+type Database struct {
+	Name, DBName string
+	// OnSource is true for the database on the source of an import.
+	OnSource bool
+}
 
 // DatabaseOf returns the names of d.
-func DatabaseOf(d *topo.Database) Database { return Database{d.Name, d.DBName} }
+func DatabaseOf(d *topo.Database) Database { return Database{Name: d.Name, DBName: d.DBName} }
 
 func settingsOf(o *stored.Object) Settings {
 	return Settings{o.GetSqlMode(), o.GetCharacterSetClient(), o.GetCollationConnection(), o.GetTimeZone()}
@@ -28,6 +33,7 @@ func settingsOf(o *stored.Object) Settings {
 func (d Database) statementOf(o *stored.Object) (Statement, bool) {
 	sql := stored.WithOriginalBody(o).GetSql()
 	mode := parse.Mode{MariaDB: true, Version: parse.AnyVersion}.WithSQLMode(o.GetSqlMode())
+	mode.Space = parse.SpaceOf(strings.ToLower(o.GetCharacterSetClient()))
 	stmt, err := parse.Parse(sql, mode)
 	// MariaDB has removed its own executable comments, so any that remain are comments on MySQL.
 	mode.MariaDB = false
@@ -40,7 +46,7 @@ func (d Database) statementOf(o *stored.Object) (Statement, bool) {
 	}
 	st := Statement{
 		Database: d.Name, DBName: d.DBName, SQL: sql, Tree: tree, Mode: mode, Settings: settingsOf(o),
-		Definer: o.GetDefiner(),
+		Definer: o.GetDefiner(), OnSource: d.OnSource,
 	}
 	return st, tree.Verb == "CREATE" && tree.Object == o.GetKind()
 }
@@ -71,8 +77,9 @@ func (st Statement) hasOnlyVisibleCode() bool {
 		undigested = [][]byte{st.SQL}
 	}
 	hasMariaDBCode := func(text []byte) bool { return bytes.Contains(text, []byte("/*M!")) }
-	hasHiddenCode := st.source().hasVersionedCode() || slices.ContainsFunc(undigested, hasMariaDBCode)
-	return parse.Tokenizes(st.SQL, st.Mode) && !hasHiddenCode
+	// In gbk, for example, a changed byte can take the backslash after it into its character.
+	hasSafeCharset := clientcharset.Check(st.Charset) == nil
+	return hasSafeCharset && parse.IsUnambiguous(st.SQL, st.Mode) && !slices.ContainsFunc(undigested, hasMariaDBCode)
 }
 
 // hasOnlyKnownQueries reports whether the parts without a digest use nothing unnoticed. Those are
@@ -95,11 +102,11 @@ func (st Statement) hasOnlyKnownQueries() bool {
 
 // literalVersion is the version of an object that is not plain. It covers each byte, except for the
 // status of an event.
-func literalVersion(o *stored.Object) version {
+func (d Database) literalVersion(o *stored.Object) version {
 	sql := stored.Destination{}.Translate(stored.WithOriginalBody(o), o.GetDefiner()).GetSql()
 	return version{
 		Code:    digestOf("literal", []string{o.GetTable(), string(sql)}),
-		Account: accountOf(o.GetDefiner()), Settings: settingsOf(o).savedWith(o.GetKind()),
+		Account: accountOf(o.GetDefiner()), Settings: settingsOf(o).savedWith(o.GetKind()), OnSource: d.OnSource,
 	}
 }
 
@@ -108,8 +115,14 @@ func (r Records) Has(d Database, o *stored.Object) bool {
 	record := r[keyOf(d.Name, o.GetKind(), o.GetName())]
 	st, isParsed := d.statementOf(o)
 	if !isParsed || !st.isPlain(o) {
-		literal := literalVersion(o)
+		literal := d.literalVersion(o)
 		return report{version: literal, codes: []string{literal.Code}}.isIn(record)
+	}
+	if o.GetKind() == stored.Event {
+		shown := st.schedule()
+		shown.Disabled = !o.GetEnabled() // a copy gets this status, and not the one in its text
+		versions := report{version: st.attributes(), codes: st.source().digests()}.matches(record)
+		return slices.ContainsFunc(versions, func(v version) bool { return v.covers(shown) })
 	}
 	if o.GetKind() != stored.View {
 		return report{version: st.attributes(), codes: st.source().digests()}.isIn(record)
@@ -122,7 +135,7 @@ func (r Records) Has(d Database, o *stored.Object) bool {
 func isCode(o *stored.Object) bool { return !stored.IsSequence(o) && len(o.GetSql()) > 0 }
 
 // RegisterObjects registers objects that an agent has read, or copies of those. They must have
-// passed Vouch or Has, or come from the source of an import.
+// passed Vouch or Has, or come from the source of an import before any agent has its password.
 func RegisterObjects(ctx context.Context, t *topo.Topo, d Database, objects []*stored.Object) error {
 	added := additions{}
 	for _, o := range objects {
@@ -131,11 +144,13 @@ func RegisterObjects(ctx context.Context, t *topo.Topo, d Database, objects []*s
 		}
 		key := keyOf(d.Name, o.GetKind(), o.GetName())
 		st, isParsed := d.statementOf(o)
-		if isParsed {
-			added[key] = append(added[key], st.version())
-		}
 		if !isParsed || !st.isPlain(o) {
-			added[key] = append(added[key], literalVersion(o))
+			added[key] = append(added[key], d.literalVersion(o))
+		}
+		if isParsed { // this comes last, because ALTER continues from the latest version
+			v := st.version()
+			v.Disabled = o.Enabled != nil && !o.GetEnabled() // the text of a copy always says DISABLE
+			added[key] = append(added[key], v)
 		}
 	}
 	return added.store(ctx, t, d.Name)

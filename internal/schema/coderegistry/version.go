@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -43,6 +44,8 @@ func (s Settings) savedWith(kind string) Settings {
 
 // version is one definition of an object.
 type version struct {
+	// Name is the result of nameDigest. No report is compared with it.
+	Name string `json:"name,omitempty"`
 	// Code is a digest of the parameters' names and the body. A view has Uses instead.
 	Code string `json:"code,omitempty"`
 	// Uses has the digests of the names that a view may use, separated by spaces.
@@ -54,7 +57,21 @@ type version struct {
 	// Account is the server account of the definer, without its host.
 	Account string `json:"account"`
 	Invoker bool   `json:"invoker,omitempty"`
+	// OnSource is true for code on the source of an import. Its Account is one of that server, and
+	// must not pass for a user of the cluster with the same name.
+	OnSource bool `json:"on_source,omitempty"`
 	Settings
+	schedule
+}
+
+// nameDigest tells apart the routines and events whose names have the same key. It returns "" for a
+// name in ASCII, and for a view, which ALTER defines anew.
+func nameDigest(kind, name string) string {
+	const length = 12
+	if kind == stored.View || !strings.Contains(asciiOf(name), "?") {
+		return ""
+	}
+	return digestOf("name", []string{strings.ToLower(name)})[:length]
 }
 
 // report is an object as a server describes it. The zero value is in no record.
@@ -70,9 +87,14 @@ type report struct {
 }
 
 // isIn reports whether a record has a version that confirms r.
-func (r report) isIn(record []byte) bool {
-	return slices.ContainsFunc(decode(record), func(v version) bool {
+func (r report) isIn(record []byte) bool { return len(r.matches(record)) > 0 }
+
+// matches returns the versions that confirm r, whatever their schedules are.
+func (r report) matches(record []byte) []version {
+	confirms := func(v version) bool {
 		wanted := r.version
+		wanted.Name = v.Name
+		wanted.schedule = v.schedule
 		wanted.Code = v.Code
 		wanted.Uses = v.Uses
 		if v.Collation == "" {
@@ -91,7 +113,8 @@ func (r report) isIn(record []byte) bool {
 		allowed := strings.Fields(v.Uses)
 		isAllowed := func(digest string) bool { return slices.Contains(allowed, digest) }
 		return !slices.ContainsFunc(r.uses, func(name []string) bool { return !slices.ContainsFunc(name, isAllowed) })
-	})
+	}
+	return slices.DeleteFunc(decode(record), func(v version) bool { return !confirms(v) })
 }
 
 func reportOfRoutine(code *catalog.Routine, timeZone string, isMariaDB bool) report {
@@ -100,7 +123,9 @@ func reportOfRoutine(code *catalog.Routine, timeZone string, isMariaDB bool) rep
 	for _, p := range code.Params {
 		s.params = append(s.params, p.Name)
 	}
-	if s.hasVersionedCode() {
+	// A genuine definition has no executable comment left. With one, a forged definition could add
+	// tokens that the digest lacks, or hide some that it has, such as a WHERE clause.
+	if !parse.IsUnambiguous(s.text, mode) {
 		return report{}
 	}
 	settings := Settings{code.SQLMode, code.Charsets.Client, code.Charsets.Connection, timeZone}.savedWith(code.Kind)
