@@ -312,6 +312,9 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 	}
 	null, err := c.resultSQL(s, datum{typ: &s.function.Def.Returns}, use)
 	if d, isKnown := s.results[""]; isKnown && s.isConstant {
+		if d, err = c.inComparison(d, use, c.sql, at); err != nil {
+			return "", err
+		}
 		return c.resultSQL(s, c.inContext(d, c.sql, at, !isRead), use)
 	}
 	key := "''"
@@ -331,8 +334,12 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 	var sql strings.Builder
 	sql.WriteString("CASE " + key)
 	for _, known := range s.keys {
+		d, err := c.inComparison(s.results[known], use, c.sql, at)
+		if err != nil {
+			return "", err
+		}
 		// The NULL in the last branch gives strings the collation of the function.
-		result, _, err := c.inContext(s.results[known], c.sql, at, !isRead).literal(use, nil, c.mariaDB)
+		result, _, err := c.inContext(d, c.sql, at, !isRead).literal(use, nil, c.mariaDB)
 		if err != nil {
 			return "", err
 		}

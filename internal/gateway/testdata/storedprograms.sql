@@ -521,3 +521,10 @@ SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE same ENUM('a', 
 SET sql_mode = ''
 INSERT INTO timed (id, k, e) VALUES (6, 9, 0)
 CALL p()
+
+@section comparisons of zero dates
+SET sql_mode = ''; CREATE FUNCTION f(x DATETIME(3)) RETURNS DATETIME(3) READS SQL DATA RETURN IF((SELECT COUNT(*) FROM t) > 0, x, x)
+SET sql_mode = ''; CREATE PROCEDURE p(x DATETIME(3), y DATE) BEGIN DECLARE z TIMESTAMP DEFAULT x; SELECT COUNT(*) INTO @i FROM t; SELECT x = '0000-00-00', x <> z, x = y, y IN ('0000-00-00 00:00:00', '2020-01-01'), x < '2020-01-01', NULLIF(x, y), f(x) = '0000-00-00'; IF x = '0000-00-00' THEN SELECT 'zero'; END IF; CASE x WHEN '0000-00-00' THEN SELECT 'zero'; ELSE SELECT 'other'; END CASE; END
+SET sql_mode = ''
+CALL p('0000-00-00', '0000-00-00')
+CALL p('2020-00-00', '2020-00-00')
