@@ -103,9 +103,16 @@ func (p *insertPair) definers(t *testing.T) {
 		"CREATE TRIGGER signs BEFORE INSERT ON note FOR EACH ROW SET NEW.author = SUBSTRING_INDEX(USER(), '@', 1)",
 		"INSERT INTO note (id) VALUES (1)", "SELECT author FROM note => root")
 	p.addDatabase(t, "timed", "main", 0x11, "{}")
-	mustExec(t, root, "CREATE EVENT timed.e ON SCHEDULE EVERY 1 DAY DISABLE DO SET @who = CURRENT_USER()")
+	const event = " ON SCHEDULE EVERY 1 DAY DISABLE DO SET @who = CURRENT_USER()"
+	mustExec(t, root, "CREATE EVENT timed.e"+event)
+	p.await(t, "the event's database is spread", func() bool {
+		return p.gw.targets.Current().VSchema.Database("timed").Sharded
+	})
+	// An agent would now hand that event to the gateways. The fixture has none, so this checks an
+	// event whose database is already spread.
+	mustExec(t, root, "CREATE EVENT signed.e"+event)
 	expectAll(t, connect(t, p.servers[0].Addr, ""), "SELECT event_definition LIKE 'pelorus_gateway%' "+
-		"FROM information_schema.events WHERE event_schema = 'timed' => 1")
+		"FROM information_schema.events WHERE event_schema = 'signed' => 1")
 }
 
 // clientFunctions uses views, defaults and stored code that ask for the client. As after an

@@ -73,6 +73,15 @@ func (e Env) findCode(s Statement, uses Uses) *finder {
 		f.setsInsertID()
 	}
 
+	if uses&CallsStored != 0 { // the scan below finds only the functions of the server's own database
+		parse.Walk(s.Tree, func(n parse.Node) bool {
+			if call, ok := n.(*parse.FuncCall); ok {
+				f.addRoutine(e.function(call))
+			}
+			return true
+		})
+	}
+
 	// The tree of an ordinary read or write shows whether it names any state, and Tables is
 	// complete. Most statements therefore skip the scan of their tokens.
 	const namedState = UsesUserVars | SetsUserVars | UsesLastInsertID | SetsLastInsertID | CallsStored
@@ -80,15 +89,13 @@ func (e Env) findCode(s Statement, uses Uses) *finder {
 	if uses&namedState != 0 || partlyAnalyzed {
 		// A statement that the parser does not know may be a block of any other statements.
 		compound := s.Tree == nil || IsCompound(s.Tree)
+		known := f.gatewayOnly
 		f.addStatement(e.Catalog.Database(cmp.Or(s.Database, e.Database)), s.Src, mayWrite, compound)
-	}
-	if uses&CallsStored != 0 { // the scan finds only the functions of the server's own database
-		parse.Walk(s.Tree, func(n parse.Node) bool {
-			if call, ok := n.(*parse.FuncCall); ok {
-				f.addRoutine(e.function(call))
-			}
-			return true
-		})
+		// The scan takes any name for a table's, even the alias under which the gateway has put a
+		// view's query into the statement. That must not cause a refusal.
+		if !partlyAnalyzed && !compound {
+			f.gatewayOnly = known
+		}
 	}
 	return f
 }
