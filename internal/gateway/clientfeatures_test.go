@@ -134,7 +134,8 @@ func (p *insertPair) clientFunctions(t *testing.T) {
 	expectAll(t, c, "CALL who() => root", "SELECT me() => root", "1235 INSERT INTO note (id) VALUES (1)",
 		"SELECT COUNT(*) FROM note => 0", "DROP TRIGGER signs", "INSERT INTO note (id) VALUES (1)",
 		"UPDATE note SET author = me()", "SELECT author FROM note => root",
-		"CREATE VIEW named AS SELECT id FROM note WHERE author = me()", "SELECT * FROM named => 1")
+		// In a view, the function would need the privileges of the view's definer.
+		"CREATE VIEW named AS SELECT id FROM note WHERE author = me()", "1235 SELECT * FROM named")
 
 	for _, database := range []string{"adopted", "shop"} {
 		c := p.dialWithLocalFile(t, p.addr, database)
