@@ -93,6 +93,7 @@ var readable = map[plan.Reader]struct {
 	plan.ReadBesideDate:   {temporals | texts, "comparing a date with"},
 	plan.ReadBesideTime:   {temporals, "comparing a time with"},
 	plan.ReadAsString:     {anyStrings | temporals | members | years | numbers, "a string function of"},
+	plan.ReadToCollate:    {texts | members, "COLLATE of"},
 	plan.ReadAsDate:       {dates, "a date function of"},
 	plan.ReadAsDocument:   {documents | texts, "a JSON function of"},
 	// The constant of a binary string would show whether it was a BINARY, VARBINARY or BLOB.
@@ -141,6 +142,8 @@ func checkConstant(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded 
 	isUntypedNull := v == nil && source.Kind == value.KindBytes && source.Length == 0
 	var what string
 	switch {
+	case v == nil && use.Reader == plan.ReadToCollate && use.Column == nil:
+		what = "COLLATE of a computed NULL" // its constant has no character set to be checked
 	case isUntypedNull && use.Reader != plan.ReadOtherwise:
 		return nil
 	case !from.in(readable[use.Reader].groups):

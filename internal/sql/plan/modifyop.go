@@ -130,6 +130,7 @@ const (
 	ReadBesideDate                 // or else, if an operand is a date
 	ReadBesideTime                 // or else, if an operand is a TIME
 	ReadAsString                   // by a string function
+	ReadToCollate                  // by COLLATE
 	ReadAsDate                     // by a date function
 	ReadAsDocument                 // as the JSON document or path of a function
 	ReadAsElement                  // as a key or value that is put into a JSON document

@@ -125,10 +125,7 @@ func (f readerFinder) visit(e parse.Expr) {
 		if len(operands) == 0 { // a function without arguments
 			return
 		}
-		// Only the NULL that replaces a plain column has a character set for COLLATE to check.
-		_, isCollate := e.(*parse.Collate)
 		switch {
-		case isCollate && f.typeOf(semantics.Unparen(operands[0])) == nil:
 		case !mayCompute(own, reader, f.yieldsNumber(e), isCastToDate(e)):
 		case reader == plan.ReadToCompare, reader == plan.ReadToRank:
 			f.markCompared(reader, operands)
@@ -293,7 +290,7 @@ func (a *analysis) markOperands(n parse.Node, mark func(plan.Reader, ...parse.Ex
 	case *parse.Interval:
 		mark(plan.ReadAsCount, x.Expr)
 	case *parse.Collate:
-		mark(plan.ReadAsString, x.Expr)
+		mark(plan.ReadToCollate, x.Expr)
 	case *parse.Between:
 		mark(plan.ReadToCompare, matchedOperands(n)...)
 	case *parse.InExpr:
