@@ -212,6 +212,8 @@ func (fx *fixture) checkRoutes() {
 	const viewer = `^/pelorus.control.*/(Get|List|RunDoctor|ExplainQuery)|/(ListHosts|GetActivity)$` +
 		`|/(ListRehearsals|GetRehearsal)$`
 	foreign := certstest.Issue(fx.t, certstest.NewCA(fx.t), "127.0.0.1")
+	// The length of etcd's log shows a process that the topology was restored.
+	const etcdStatus = `|^/etcdserverpb.Maintenance/Status$`
 	callers := map[string]struct {
 		caller
 		may string
@@ -224,10 +226,11 @@ func (fx *fixture) checkRoutes() {
 			public},
 		"topo": {caller{node: fx.Node(certs.Topo)}, public},
 		"gateway": {caller{node: fx.Node(certs.Gateway)},
-			kv + `|InsightService/(GetDigests|GetTraffic|GetDatabaseLoads|GetSlowQueries|GetRuleCounts|Explain)$` +
+			kv + etcdStatus +
+				`|InsightService/(GetDigests|GetTraffic|GetDatabaseLoads|GetSlowQueries|GetRuleCounts|Explain)$` +
 				`|^/pelorus.binlog.v1.LogService/`},
 		"agent": {caller{node: fx.Node(certs.Tablet)},
-			kv + `|TabletService/(GetFullStatus|WatchStatus|ConfirmLeadership|SendData|SortIndexes)$` +
+			kv + etcdStatus + `|TabletService/(GetFullStatus|WatchStatus|ConfirmLeadership|SendData|SortIndexes)$` +
 				`|TabletService/GetStreamPassword$`},
 		"viewer":                 {caller{fx.withCert("", ""), fx.Access().ViewerToken}, viewer},
 		"plaintext viewer token": {caller{token: fx.Access().ViewerToken}, viewer},
