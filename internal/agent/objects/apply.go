@@ -9,6 +9,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
@@ -188,7 +189,11 @@ func (w *writer) replace(ctx context.Context, o *stored.Object) error {
 		// Replicas may be serving reads of a view, and an insert opens the sequences of its table.
 		if o.GetKind() == stored.View || stored.IsSequence(o) {
 			return w.asDefiner(ctx, o, func(w *writer, o *stored.Object) error {
-				return w.run(ctx, o, "CREATE OR REPLACE"+string(o.GetSql()[len("CREATE"):]))
+				rest, isCreate := strings.CutPrefix(string(o.GetSql()), "CREATE ")
+				if !isCreate {
+					return fmt.Errorf("replace %s: its definition does not begin with CREATE", stored.Describe(o))
+				}
+				return w.run(ctx, o, "CREATE OR REPLACE "+rest)
 			})
 		}
 	}

@@ -63,7 +63,7 @@ func (r *Runner) registerIn(db *discovery.Database, q Statement) (err error) {
 		st.OnSource = true
 		st.Definer = db.Import.GetSource().GetUser() + "@"
 		if named := st.Tree.Definer; named != nil && named.User != "" {
-			st.Definer = named.User + "@"
+			st.Definer = named.User + "@" + named.Host
 		}
 	}
 	if current := q.Snapshot.Databases[r.back.Route.Scope.Database]; current != nil {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -108,4 +109,17 @@ func accountOf(definer string) string {
 		return definer[:at]
 	}
 	return definer
+}
+
+// hostOf returns the host of a definer of the form USER@HOST, or "" if it has none.
+func hostOf(definer string) string {
+	return strings.TrimPrefix(definer[len(accountOf(definer)):], "@")
+}
+
+// foreignHostOf returns version.Host for a definer.
+func foreignHostOf(definer string) string {
+	if strings.HasPrefix(definer, flavor.UserAccountPrefix) {
+		return ""
+	}
+	return strings.ToLower(hostOf(definer))
 }

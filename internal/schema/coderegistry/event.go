@@ -53,6 +53,7 @@ func (st Statement) alterEvent(ctx context.Context, known []version) ([]version,
 		next.schedule = old.schedule
 	}
 	next.Account = session.Account
+	next.Host = session.Host
 	next.Charset = session.Charset
 	next.Collation = session.Collation
 	if to := st.Tree.Stored.RenameTo.Name.Name; to != "" {

@@ -65,8 +65,10 @@ func (st Statement) creates(o *stored.Object) bool {
 		return isLocal && strings.EqualFold(asciiOf(n.Name.Name), asciiOf(name))
 	}
 	hasTable := x.Object != stored.Trigger || len(x.Tables) == 1 && is(x.Tables[0], o.GetTable())
-	hasDefiner := x.Definer != nil && x.Definer.User == accountOf(o.GetDefiner())
-	return is(st.name(), o.GetName()) && hasTable && hasDefiner
+	hasDefiner := x.Definer != nil && strings.EqualFold(x.Definer.Host, hostOf(o.GetDefiner())) &&
+		x.Definer.User == accountOf(o.GetDefiner())
+	isNamed := bytes.HasPrefix(st.SQL, []byte("CREATE ")) && is(st.name(), o.GetName())
+	return isNamed && hasTable && hasDefiner
 }
 
 // hasOnlyVisibleCode reports whether all servers find the tokens that the digests cover.
@@ -106,7 +108,8 @@ func (d Database) literalVersion(o *stored.Object) version {
 	sql := stored.Destination{}.Translate(stored.WithOriginalBody(o), o.GetDefiner()).GetSql()
 	return version{
 		Code:    digestOf("literal", []string{o.GetTable(), string(sql)}),
-		Account: accountOf(o.GetDefiner()), Settings: settingsOf(o).savedWith(o.GetKind()), OnSource: d.OnSource,
+		Account: accountOf(o.GetDefiner()), Host: foreignHostOf(o.GetDefiner()),
+		Settings: settingsOf(o).savedWith(o.GetKind()), OnSource: d.OnSource,
 	}
 }
 

@@ -56,7 +56,8 @@ func TestOnlyTheDefinedObjectIsCopied(t *testing.T) {
 		}},
 		{stored.Trigger, "AFTER INSERT ON t FOR EACH ROW DO 1",
 			"AFTER INSERT ON `t` FOR EACH ROW " + catalog.InertPrefix + "DO 1" + catalog.InertSuffix,
-			[]string{"AFTER", "BEFORE", "INSERT", "DELETE", "`t`", "`u`", "`t`", "`other`.`t`", "DO 1", "DO 2"}},
+			[]string{"AFTER", "BEFORE", "INSERT", "DELETE", "`t`", "`u`", "`t`", "`other`.`t`", "DO 1", "DO 2",
+				"DO 1" + catalog.InertSuffix, "/* *" + catalog.InertSuffix + "/ DO 1 # */ DO f();/*!*/ END WHILE"}},
 		{stored.Event, "ON SCHEDULE AT NOW() DO DO 1", "ON SCHEDULE AT '2030-01-01' ENABLE DO DO 1",
 			[]string{"'2030-01-01'", "f()"}},
 		{stored.View, "AS WITH c AS (SELECT * FROM t) SELECT g(a), NOW() FROM c JOIN other.u WITH CHECK OPTION",
@@ -82,7 +83,8 @@ func TestOnlyTheDefinedObjectIsCopied(t *testing.T) {
 		if !r.has(object(c.kind, "x", c.printed)) {
 			t.Errorf("the genuine %s is refused", c.kind)
 		}
-		forgeries := append(c.forgeries, "`ann`", "`root`", "`x`", "`y`", "`x`", "`other`.`x`", "CREATE", "GRANT")
+		forgeries := append(c.forgeries, "`ann`", "`root`", "`x`", "`y`", "`x`", "`other`.`x`", "CREATE", "GRANT",
+			"`%`", "`localhost`", "CREATE", "/*1234 USER thief # */ CREATE")
 		for i := 0; i < len(forgeries); i += 2 {
 			o := object(c.kind, "x", c.printed)
 			o.Sql = []byte(strings.Replace(string(o.GetSql()), forgeries[i], forgeries[i+1], 1))
@@ -94,6 +96,23 @@ func TestOnlyTheDefinedObjectIsCopied(t *testing.T) {
 		o.CharacterSetClient = new("gbk")
 		if r.has(o) {
 			t.Errorf("a %s in another character set is copied", c.kind)
+		}
+	}
+}
+
+// With a host that no user has, the copy would pass to the owner of the database.
+func TestDefinerOnSourceKeepsItsHost(t *testing.T) {
+	r := newRegistry(t)
+	source := coderegistry.Database{Name: "shop", DBName: "shop", OnSource: true}
+	genuine := object(stored.Procedure, "p", "() DO 1")
+	if err := coderegistry.RegisterObjects(t.Context(), r.topo, source, []*stored.Object{genuine}); err != nil {
+		t.Fatal(err)
+	}
+	forged := stored.Destination{}.Translate(genuine, "ann@nowhere")
+	for o, isGenuine := range map[*stored.Object]bool{genuine: true, forged: false} {
+		err := coderegistry.Vouch(t.Context(), r.topo, source, []*stored.Object{o}, nil)
+		if (err == nil) != isGenuine {
+			t.Errorf("%s: %v", o.GetSql(), err)
 		}
 	}
 }

@@ -92,8 +92,8 @@ func (st Statement) header() string {
 func (st Statement) attributes() version {
 	x := st.Tree
 	v := version{
-		Header: st.header(), Account: accountOf(st.Definer), Invoker: st.security() == "INVOKER",
-		Settings: st.savedWith(x.Object), OnSource: st.OnSource,
+		Header: st.header(), Account: accountOf(st.Definer), Host: foreignHostOf(st.Definer),
+		Invoker: st.security() == "INVOKER", Settings: st.savedWith(x.Object), OnSource: st.OnSource,
 	}
 	if x.Object == stored.Trigger && len(x.Tables) > 0 {
 		v.Table = asciiOf(x.Tables[0].Name.Name)
@@ -238,7 +238,12 @@ func (r Records) Carry(ctx context.Context, t *topo.Topo, from, to string, accou
 			// Nothing replaces the definer of such a view.
 			if v.Invoker && v.Code == "" {
 				carried[key] = append(carried[key], v)
-			} else if v.Account = accountOf(account(v.Account)); v.Account != "" {
+				continue
+			}
+			if renamed := accountOf(account(v.Account)); renamed != v.Account {
+				v.Account, v.Host = renamed, ""
+			}
+			if v.Account != "" {
 				carried[key] = append(carried[key], v)
 			}
 		}

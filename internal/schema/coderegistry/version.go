@@ -56,6 +56,9 @@ type version struct {
 	Table string `json:"table,omitempty"`
 	// Account is the server account of the definer, without its host.
 	Account string `json:"account"`
+	// Host is that of a definer that is no user of the cluster. A copy passes to the user with the
+	// same name and host, or else to the owner of the database. In a record, "" admits any.
+	Host    string `json:"host,omitempty"`
 	Invoker bool   `json:"invoker,omitempty"`
 	// OnSource is true for code on the source of an import. Its Account is one of that server, and
 	// must not pass for a user of the cluster with the same name.
@@ -100,6 +103,9 @@ func (r report) matches(record []byte) []version {
 		if v.Collation == "" {
 			wanted.Collation = ""
 		}
+		if v.Host == "" {
+			wanted.Host = ""
+		}
 		// With lower_case_table_names, a server does not keep the client's spelling.
 		if strings.EqualFold(v.Table, r.Table) {
 			wanted.Table = v.Table
@@ -130,8 +136,11 @@ func reportOfRoutine(code *catalog.Routine, timeZone string, isMariaDB bool) rep
 	}
 	settings := Settings{code.SQLMode, code.Charsets.Client, code.Charsets.Connection, timeZone}.savedWith(code.Kind)
 	return report{
-		version: version{Account: accountOf(code.Definer), Invoker: code.Invoker, Settings: settings},
-		codes:   s.digests(), lacksHeader: true,
+		version: version{
+			Account: accountOf(code.Definer), Host: foreignHostOf(code.Definer), Invoker: code.Invoker,
+			Settings: settings,
+		},
+		codes: s.digests(), lacksHeader: true,
 	}
 }
 

@@ -115,6 +115,28 @@ func TestDefinitionHasNoQuery(t *testing.T) {
 	}
 }
 
+func TestDefinitionIsNoOtherStatement(t *testing.T) {
+	for text, isGenuine := range map[string]bool{
+		"CREATE TABLE `t` (\n  `a` int /*!80023 INVISIBLE */ COMMENT 'table'\n)":             true,
+		"CREATE TEMPORARY TABLE `t` (\n  `a` int\n)":                                         true,
+		"CREATE TABLE `t` (`a` int COMMENT 'table */5') /*!50100 PARTITION BY HASH (`a`) */": true,
+
+		"/*!99999 CREATE TABLE `t` (`a` int) */ DROP DATABASE `other`":                        false,
+		"CREATE /*!99999 TABLE `t` (`a` int) */ USER thief":                                   false,
+		"CREATE TABLE `t` /*!99999 (`a` int) */ LIKE other.t":                                 false,
+		"CREATE TABLE `t` (/*!99999 `a` int) */ LIKE other.t)":                                false,
+		"CREATE OR REPLACE TABLE `t` (`a` int)":                                               false,
+		"CREATE TABLE `other`.`t` (`a` int)":                                                  false,
+		"CREATE TABLE `t` (a int /*!99999 , KEY (a) */, b int COMMENT '*/) TABLE other.t #')": false,
+		"CREATE TABLE `t` (a int) /*!99999 AUTO_INCREMENT */ = 5 COMMENT '*/ SELECT f() #'":   false,
+		"CREATE TABLE `t` (a int /*!99999 , KEY (a) */, b int # */) TABLE other.t\n)":         false,
+	} {
+		if _, err := ParseDefinition(text); (err == nil) != isGenuine {
+			t.Errorf("%s: %v", text, err)
+		}
+	}
+}
+
 func TestCheckSequence(t *testing.T) {
 	const options = " start with 1 minvalue -5 maxvalue 9 increment by -1 cache 1000 nocycle ENGINE=InnoDB COMMENT='a'"
 	for text, isValid := range map[string]bool{
@@ -125,6 +147,10 @@ func TestCheckSequence(t *testing.T) {
 		"CREATE SEQUENCE `s`; DROP DATABASE other":     false,
 		"CREATE TABLE `s` SELECT * FROM other.secrets": false,
 		"DROP DATABASE other":                          false,
+
+		"/*M!999990 CREATE SEQUENCE `s` */ DROP DATABASE other": false,
+		"CREATE /*M!999990 SEQUENCE `s` */ USER thief":          false,
+		"/*1234 USER thief # */ CREATE SEQUENCE `s`":            false,
 	} {
 		if err := CheckSequence(text, "s"); (err == nil) != isValid {
 			t.Errorf("%s: %v", text, err)

@@ -1,6 +1,7 @@
 package ddl
 
 import (
+	"bytes"
 	"fmt"
 	"regexp"
 	"slices"
@@ -21,7 +22,8 @@ type Definition struct {
 	tokens parse.Cursor
 }
 
-// ParseDefinition returns an error unless text is a CREATE TABLE statement with columns.
+// ParseDefinition returns an error unless text is a CREATE TABLE statement with columns, which does
+// nothing else on a server of any flavor and version. Other shards may run the text of one server.
 func ParseDefinition(text string) (*Definition, error) {
 	src := []byte(text)
 	mode := parse.Mode{Version: parse.AnyVersion}
@@ -31,10 +33,24 @@ func ParseDefinition(text string) (*Definition, error) {
 	}
 	x, ok := stmt.(*parse.DDLStmt)
 	hasColumns := ok && x.Table != nil && len(x.Table.Elements) > 0
-	if !hasColumns || mayHaveQuery(src[x.Tables[0].End:]) {
+	if !hasColumns || !hasPlainHead(text, x) {
 		return nil, fmt.Errorf("%.60q is not a table definition", text)
 	}
+	elements := src[x.Table.ElementsSpan.Start:]
+	if mayHaveQuery(elements) || mayHideQuery(elements, x.Table.ElementsSpan.End-x.Table.ElementsSpan.Start) {
+		return nil, fmt.Errorf("the table definition %.60q has a query, or text that a server could take for one", text)
+	}
 	return &Definition{TableDef: x.Table, Name: x.Tables[0], Text: text, tokens: parse.Lexemes(src, mode)}, nil
+}
+
+// hasPlainHead reports whether a definition is as a server prints it, up to its first column. With
+// a comment there, a server that skips the comment would find another statement after it.
+func hasPlainHead(text string, x *parse.DDLStmt) bool {
+	name := x.Tables[0]
+	verb := text[:name.Start]
+	createsTable := verb == "CREATE TABLE " || verb == "CREATE TEMPORARY TABLE "
+	opening := text[name.End:x.Table.Elements[0].Range().Start]
+	return createsTable && name.Schema.Name == "" && strings.TrimSpace(opening) == "("
 }
 
 // queryKeyword matches the words without which no part of a statement can read a table.
@@ -46,8 +62,8 @@ func CheckSequence(text, name string) error {
 	src := []byte(text)
 	stmt, _ := parse.Parse(src, parse.Mode{MariaDB: true, Version: parse.AnyVersion}) // nil after an error
 	x, isDDL := stmt.(*parse.DDLStmt)
-	createsSequence := isDDL && x.Verb == "CREATE" && x.Object == "SEQUENCE"
-	if createsSequence && len(x.Tables) == 1 && !x.OrReplace {
+	// With a comment before the name, a server could find another statement.
+	if isDDL && len(x.Tables) == 1 && text[:x.Tables[0].Start] == "CREATE SEQUENCE " {
 		created := x.Tables[0]
 		if created.Schema.Name == "" && created.Name.Name == name && !mayHaveQuery(src) {
 			return nil
@@ -64,6 +80,32 @@ func mayHaveQuery(src []byte) bool {
 	}
 	words, ok := parse.PossibleWords(src)
 	return !ok || slices.Contains(words, "SELECT") || slices.Contains(words, "TABLE")
+}
+
+// mayHideQuery reports whether a string or a line comment in src could become a query when a part
+// of src is removed. The removal can take away the end of an executable comment. A server that
+// skips that comment then ends it at the next */, even inside a string. The first elementsEnd bytes
+// are the columns and keys, which edits also reorder.
+func mayHideQuery(src []byte, elementsEnd int) bool {
+	if !queryKeyword.Match(src) {
+		return false
+	}
+	comments := parse.Comments(src, parse.Mode{MariaDB: true, Version: 1}) // this version skips them all
+	first := slices.IndexFunc(comments, func(c parse.Comment) bool { return c.IsExecutable })
+	if first < 0 {
+		return false
+	}
+	start := comments[first].Start
+	if start < elementsEnd {
+		start = 0
+	}
+	ends := bytes.Count(src[start:], []byte("*/"))
+	for _, c := range comments {
+		if c.Start >= start && src[c.Start] == '/' {
+			ends--
+		}
+	}
+	return ends > 0
 }
 
 // gapBefore returns the offset at which the white space and comments before an offset start.

@@ -38,8 +38,10 @@ func WithOriginalBody(sql []byte, mode parse.Mode) (_ []byte, wasInert bool) {
 	if x == nil {
 		return sql, false
 	}
-	original, isInert := catalog.CutInert(string(x.Stored.Body.Text(sql)), mode)
-	if !isInert {
+	body := string(x.Stored.Body.Text(sql))
+	original, isInert := catalog.CutInert(body, mode)
+	// CutInert also finds the suffix inside a comment, where its removal could change what is code.
+	if !isInert || !strings.HasSuffix(body, catalog.InertSuffix) {
 		return sql, false
 	}
 	var edits parse.Edits
