@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event/packed"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
@@ -194,6 +195,10 @@ func (p *Key) UnmarshalJSON(data []byte) error {
 				return rowdata.Errorf("invalid encoded row key %s", rowdata.Valuef("%q", text))
 			}
 			literal = append(literal, byte(char))
+		}
+		// A key is stored on one shard, and can become part of a query on others.
+		if !packed.IsLiteral(literal) {
+			return rowdata.Errorf("the stored row key %s is no literal", rowdata.Valuef("%q", text))
 		}
 		out[i] = string(literal)
 	}

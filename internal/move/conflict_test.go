@@ -10,7 +10,7 @@ import (
 
 // TestKeyJSONRoundTrip checks that literals with invalid UTF-8 survive encoding.
 func TestKeyJSONRoundTrip(t *testing.T) {
-	for _, p := range []move.Key{nil, {}, {"1"}, {"_latin1'caf\xe9'", "x'00FF'"}, {"'né'", "NULL"}, {"\x00\xff\"\\"}} {
+	for _, p := range []move.Key{nil, {}, {"1"}, {"_latin1'caf\xe9'", "x'00FF'"}, {"'né'", "NULL"}, {"'\x00\xff\"\\\\'"}} {
 		text, err := json.Marshal(p)
 		if err != nil {
 			t.Fatal(err)
@@ -22,5 +22,11 @@ func TestKeyJSONRoundTrip(t *testing.T) {
 	}
 	if err := json.Unmarshal([]byte(`["☃"]`), new(move.Key)); err == nil {
 		t.Error("a character above U+00FF was accepted as a byte")
+	}
+}
+
+func TestStoredKeyIsNoQuery(t *testing.T) {
+	if _, err := move.ParseConflictKey([][]byte{nil, []byte(`{"table":"t","key":["(SELECT 1)"]}`)}); err == nil {
+		t.Error("a query passes for a key")
 	}
 }

@@ -171,6 +171,9 @@ func (c *Column) appendLiteral(dst, v []byte) []byte {
 	}
 	switch c.class {
 	case classNumber, classOrdinal, classFloat:
+		if !value.IsScalar(v) { // other shards get this text
+			return append(dst, value.Malformed+"()"...)
+		}
 		if c.Zerofill { // the binlog has no ZEROFILL padding
 			if v = bytes.TrimLeft(v, "0"); len(v) == 0 || v[0] == '.' {
 				v = append([]byte{'0'}, v...)
@@ -186,7 +189,7 @@ func (c *Column) appendLiteral(dst, v []byte) []byte {
 	case classText:
 		return packed.AppendQuoted(dst, v, c.Charset)
 	case classQuoted:
-		return append(append(append(dst, '\''), v...), '\'')
+		return value.AppendString(dst, v, false)
 	default:
 		return value.AppendBinary(dst, v)
 	}

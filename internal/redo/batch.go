@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"math"
+	"regexp"
 	"strings"
 )
 
@@ -88,8 +89,13 @@ func ExportBatches() string {
 		"LIMIT %d)", 0, ClosedEpoch, ClosedEpoch, ClosedEpoch, limit)
 }
 
+var exportedBatch = regexp.MustCompile(`^\(0x[0-9A-F]+,[0-9]+,x'[0-9A-F]*',[0-9]+\)$`)
+
+// IsExportedBatch reports whether text, which a server has sent, is a row of ExportBatches.
+func IsExportedBatch(text string) bool { return exportedBatch.MatchString(text) }
+
 // ImportBatches returns the statement that merges at least one value of ExportBatches into a shard
-// that does not serve yet.
+// that does not serve yet. Each must have passed IsExportedBatch.
 func ImportBatches(values []string) string {
 	return fmt.Sprintf(insertBatch+"%s ON DUPLICATE KEY UPDATE epoch = IF(epoch = %d, epoch, VALUES(epoch)), "+
 		"progress = GREATEST(progress, VALUES(progress))", strings.Join(values, ", "), ClosedEpoch)

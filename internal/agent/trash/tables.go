@@ -351,6 +351,9 @@ func (c server) setKeys(ctx context.Context, keys []*tabletv1.KeptForeignKey, wa
 		for _, key := range own {
 			isPresent := hasKey(present, key)
 			if wanted && !isPresent {
+				if _, err := parseKey(string(key.GetClause())); err != nil {
+					return err
+				}
 				clauses = append(clauses, "ADD "+string(key.GetClause()))
 			} else if !wanted && isPresent {
 				clauses = append(clauses, "DROP FOREIGN KEY "+value.Ident(key.GetName()))

@@ -141,7 +141,9 @@ func parseKey(clause string) (keyClause, error) {
 		return keyClause{}, errcode.Refused("a foreign key cannot be read: %v", err)
 	}
 	keys := parse.ElementsOf[*parse.ForeignKeyDef](def.Elements)
-	if len(keys) != 1 {
+	// The clause can come from another shard, and ALTER TABLE would run whatever else it has.
+	isWhole := len(def.Elements) == 1 && len(keys) == 1 && keys[0].End == len(prefix)+len(clause)
+	if !isWhole || !parse.IsUnambiguous([]byte(clause), parse.Mode{MariaDB: true}) {
 		return keyClause{}, errcode.Refused("%.100q is not one foreign key", clause)
 	}
 	parent := keys[0].Parent

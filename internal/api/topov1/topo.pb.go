@@ -1973,6 +1973,9 @@ type Database struct {
 	ChargedTo *string `protobuf:"bytes,11,opt,name=charged_to,json=chargedTo" json:"charged_to,omitempty"`
 	// moved_at is when home last changed. Earlier transactions are in the binlogs of other shards.
 	MovedAt *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=moved_at,json=movedAt" json:"moved_at,omitempty"`
+	// former_homes has the latest earlier values of home, oldest first. Only the shards that contain
+	// one of them can have had the database without belonging to it now.
+	FormerHomes [][]byte `protobuf:"bytes,16,rep,name=former_homes,json=formerHomes" json:"former_homes,omitempty"`
 	// extra_shards keep the database and its grants even if it does not belong there, while a
 	// workflow moves or spreads it.
 	ExtraShards []string `protobuf:"bytes,20,rep,name=extra_shards,json=extraShards" json:"extra_shards,omitempty"`
@@ -2094,6 +2097,13 @@ func (x *Database) GetChargedTo() string {
 func (x *Database) GetMovedAt() *timestamppb.Timestamp {
 	if x != nil {
 		return x.MovedAt
+	}
+	return nil
+}
+
+func (x *Database) GetFormerHomes() [][]byte {
+	if x != nil {
+		return x.FormerHomes
 	}
 	return nil
 }
@@ -3710,7 +3720,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"agent_host\x18\x02 \x01(\tR\tagentHost\"A\n" +
 	"\rTabletLocator\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
-	"\x05shard\x18\x02 \x01(\tR\x05shard\"\xd0\x04\n" +
+	"\x05shard\x18\x02 \x01(\tR\x05shard\"\xf3\x04\n" +
 	"\bDatabase\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x17\n" +
@@ -3727,6 +3737,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
 	"charged_to\x18\v \x01(\tR\tchargedTo\x125\n" +
 	"\bmoved_at\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\amovedAt\x12!\n" +
+	"\fformer_homes\x18\x10 \x03(\fR\vformerHomes\x12!\n" +
 	"\fextra_shards\x18\x14 \x03(\tR\vextraShards\x12@\n" +
 	"\toperation\x18\x15 \x01(\v2\".pelorus.topo.v1.DatabaseOperationR\toperation\x121\n" +
 	"\x04move\x18\x16 \x01(\v2\x1d.pelorus.topo.v1.DatabaseMoveR\x04move\"0\n" +

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
 	"github.com/pelorusdb/pelorus/internal/changes/undo/rowimage"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event/packed"
 )
 
 // ErrColumnsDiffer indicates that the images of one table have different columns.
@@ -81,7 +82,9 @@ func (t *Table) keyOf(image []byte) (key string, err error) {
 	if t.values, err = rowimage.Decode(t.values, image); err != nil {
 		return "", err
 	}
-	if len(t.values) != len(t.Columns) {
+	// One shard has sent the literal, and the undo runs it with an administrator's privileges.
+	isForged := func(v rowimage.Value) bool { return v.Literal != nil && !packed.IsLiteral(v.Literal) }
+	if len(t.values) != len(t.Columns) || slices.ContainsFunc(t.values, isForged) {
 		return "", rowimage.ErrMalformed
 	}
 	if len(t.KeyColumns) > 0 {

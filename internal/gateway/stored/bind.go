@@ -16,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -58,11 +57,12 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		if d, err = r.withInstant(d, s, ref, env); err != nil {
 			return nil, err
 		}
-		if d, err = r.inComparison(d, ref.Use, s, ref.Span); err != nil {
+		d = r.inContext(d, s, ref.Span, env.showsItems)
+		place := r.placeOf(d, s, ref, env)
+		if d, err = r.withDateType(d, place); err != nil {
 			return nil, err
 		}
-		d = r.inContext(d, s, ref.Span, env.showsItems)
-		sql, isExact, err := d.literal(ref.Use, r.columnOf(s.Tree, ref), r.mariaDB)
+		sql, isExact, err := d.literal(place.use, place.column, r.mariaDB)
 		// MariaDB puts a number from a local variable into JSON as a string.
 		isLocalNumber := ref.Variable.Storage == program.Local && takesNumber(d.typ)
 		if r.mariaDB && isLocalNumber && isArgument(s.Tree, ref.Span, constructsJSON) {
@@ -239,58 +239,6 @@ func overflowsIfNegated(d datum) bool {
 func isNegated(tree parse.Statement, at parse.Span) bool {
 	sign, ok := parentOf(tree, at).(*parse.Unary)
 	return ok && sign.Op == "-"
-}
-
-// isInComparison reports whether the expression at a place is within an operand of a comparison.
-func isInComparison(tree parse.Statement, at parse.Span) (found bool) {
-	parse.Walk(tree, func(n parse.Node) bool {
-		if span := n.Range(); span.Start > at.Start || span.End < at.End {
-			return true
-		}
-		switch x := n.(type) {
-		case *parse.Binary:
-			found = found || slices.Contains([]string{"=", "<=>", "<>", "<", "<=", ">", ">="}, x.Op)
-		case *parse.InExpr, *parse.Between:
-			found = true
-		case *parse.CaseExpr:
-			found = found || x.Operand != nil
-		case *parse.FuncCall:
-			found = found || slices.Contains([]string{"NULLIF", "GREATEST", "LEAST"}, x.Name)
-		}
-		return !found
-	})
-	return found
-}
-
-// inComparison returns d, or a constant with its type if d is an invalid date that is compared. As
-// the string that literal returns, the zero DATETIME would differ from '0000-00-00'. It fails if
-// the SQL mode allows no such constant.
-func (r *Runner) inComparison(d datum, use program.Use, s *program.SQL, at parse.Span) (datum, error) {
-	isDateAsString := use == program.General && d.typ != nil && !exact.Comparable(d.data, d.typ)
-	if !isDateAsString || !isInComparison(s.Tree, at) {
-		return d, nil
-	}
-	dialect, err := r.vars.Dialect()
-	if err != nil {
-		return d, err
-	}
-	text := string(d.data)
-	var isAllowed bool
-	switch {
-	case strings.HasPrefix(text, "0000-00-00"):
-		isAllowed = !dialect.HasMode("NO_ZERO_DATE")
-	case strings.Contains(text, "-00"):
-		isAllowed = !dialect.HasMode("NO_ZERO_IN_DATE")
-	default:
-		isAllowed = dialect.HasMode("ALLOW_INVALID_DATES")
-	}
-	switch {
-	case !isAllowed:
-		return d, refuse("a comparison with a zero or invalid date that the SQL mode rejects")
-	case d.typ.Kind == value.KindDate:
-		return datum{data: fmt.Appendf(nil, "CAST('%s' AS DATE)", text)}, nil
-	}
-	return datum{data: fmt.Appendf(nil, "CAST('%s' AS DATETIME(%d))", text, d.typ.Scale)}, nil
 }
 
 // parentOf returns the innermost node around the expression at a place, other than parentheses.

@@ -39,6 +39,9 @@ func (r *Runner) convert(d datum, to destination) (datum, error) {
 	if same, ok := unchanged(d, to.typ, dialect); ok && !to.isNotNull {
 		return same, nil
 	}
+	if d, err = r.withDateType(d, place{use: program.Stored, column: to.typ}); err != nil {
+		return datum{}, err
+	}
 	literal, _, err := d.literal(program.Stored, to.typ, r.mariaDB)
 	if err != nil {
 		return datum{}, err

@@ -311,11 +311,15 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 		return "", err
 	}
 	null, err := c.resultSQL(s, datum{typ: &s.function.Def.Returns}, use)
+	inPlace := func(d datum) (datum, error) {
+		d = c.inContext(d, c.sql, at, !isRead)
+		return c.withDateType(d, place{sql: c.sql, at: at, use: use, showsItems: !isRead})
+	}
 	if d, isKnown := s.results[""]; isKnown && s.isConstant {
-		if d, err = c.inComparison(d, use, c.sql, at); err != nil {
+		if d, err = inPlace(d); err != nil {
 			return "", err
 		}
-		return c.resultSQL(s, c.inContext(d, c.sql, at, !isRead), use)
+		return c.resultSQL(s, d, use)
 	}
 	key := "''"
 	if !s.isConstant && err == nil {
@@ -334,12 +338,12 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 	var sql strings.Builder
 	sql.WriteString("CASE " + key)
 	for _, known := range s.keys {
-		d, err := c.inComparison(s.results[known], use, c.sql, at)
+		d, err := inPlace(s.results[known])
 		if err != nil {
 			return "", err
 		}
 		// The NULL in the last branch gives strings the collation of the function.
-		result, _, err := c.inContext(d, c.sql, at, !isRead).literal(use, nil, c.mariaDB)
+		result, _, err := d.literal(use, nil, c.mariaDB)
 		if err != nil {
 			return "", err
 		}
@@ -707,7 +711,7 @@ func (r *Runner) queryOfView(database string, view *catalog.Table) (string, erro
 		return "", err
 	}
 	text, mode := []byte(view.View.Definition), r.back.Mode.WithSQLMode("")
-	tree, err := parse.Parse(text, mode)
+	tree, err := catalog.ParseViewQuery(text, mode)
 	if err != nil {
 		return "", refuse("view " + view.Name + ", whose query the gateway cannot read")
 	}

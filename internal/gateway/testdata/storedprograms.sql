@@ -528,3 +528,37 @@ SET sql_mode = ''; CREATE PROCEDURE p(x DATETIME(3), y DATE) BEGIN DECLARE z TIM
 SET sql_mode = ''
 CALL p('0000-00-00', '0000-00-00')
 CALL p('2020-00-00', '2020-00-00')
+
+@section zero dates beside other types
+SET sql_mode = ''; CREATE FUNCTION f(n INT) RETURNS DATETIME READS SQL DATA RETURN (SELECT d FROM t WHERE id + 0 = n)
+SET sql_mode = ''; CREATE PROCEDURE p(x DATE, y DATETIME) BEGIN DECLARE i BIGINT; DECLARE c TIME; SELECT x INTO i FROM u LIMIT 1; SET c = y; UPDATE t SET d = x WHERE id = 4; SELECT id FROM u WHERE k * 20000000 > x ORDER BY id; SELECT id FROM t WHERE k > x ORDER BY id; SELECT i, c, CAST(x AS SIGNED), IFNULL(x, x) + 0, IFNULL(x, y), ABS(y), y > 20210101, y IN (0, 20200000), JSON_ARRAY(y); SELECT x UNION SELECT y; SELECT id, f(id) + 0 FROM t ORDER BY id; END
+SET sql_mode = ''
+CALL p('0000-00-00', '0000-00-00')
+CALL p('2020-00-00', '2020-00-00')
+CALL p('2020-01-02', '2020-01-02')
+CALL p('0000-01-02', '0000-01-02')
+
+@section a zero date beside a string column
+SET sql_mode = ''; CREATE PROCEDURE p(x DATETIME) BEGIN UPDATE u SET s = '0-0-0'; DELETE FROM u WHERE s = x; END
+CALL p('0000-00-00')
+
+@section no warning for an interval after a compared zero date
+SET sql_mode = ''; CREATE PROCEDURE p(x DATE) BEGIN DECLARE CONTINUE HANDLER FOR SQLWARNING SET @i = @i + 1; SELECT COUNT(*) INTO @a FROM u; IF x + INTERVAL 1 DAY > '2001-01-01' THEN SET @a = 0; END IF; END
+@mysql CALL p('0000-00-00')
+
+@section a zero date in a strict trigger
+SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g AFTER UPDATE ON t FOR EACH ROW SET @trace = CONCAT_WS(' ', OLD.d, IFNULL(OLD.d, 'none'), OLD.d IS NULL, OLD.d + 0, (SELECT COUNT(*) FROM u))
+SET sql_mode = ''
+UPDATE t SET d = '0000-00-00' WHERE id = 1
+UPDATE t SET d = '2020-00-01' WHERE id = 1
+UPDATE t SET d = NULL WHERE id = 1
+
+@section refused choice of a zero date in a strict trigger
+SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g AFTER UPDATE ON t FOR EACH ROW SET @trace = CONCAT(COALESCE(OLD.d, NOW()), (SELECT COUNT(*) FROM u))
+SET sql_mode = ''
+UPDATE t SET d = '0000-00-00' WHERE id = 1
+UPDATE t SET d = NULL WHERE id = 1
+
+@section a routine that allows invalid dates
+SET sql_mode = 'ALLOW_INVALID_DATES'; CREATE PROCEDURE p(x DATE) SELECT COUNT(*), x > '2020-02-29', IFNULL(x, x) + 0 FROM u
+CALL p('2020-02-31')

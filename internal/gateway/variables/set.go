@@ -319,7 +319,8 @@ func (v *Variables) applySettings(next *SystemVars) error {
 	mode := v.back.Mode
 	if modeChanged {
 		mode = mode.WithSQLMode(sqlMode)
-		if next.Value("sql_mode") != "" {
+		// One server has said what DEFAULT means. If that changes how text is read, all must agree.
+		if next.Value("sql_mode") != "" || mode != mode.WithSQLMode("") {
 			if !v.cfg.MariaDB {
 				sqlMode = portableSQLMode(sqlMode)
 			}

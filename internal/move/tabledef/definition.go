@@ -109,7 +109,12 @@ func ReadDefinition(ctx context.Context, conn *client.Conn, database, table stri
 		}
 		text = text[:lit.from] + exact + text[lit.to:]
 	}
-	return withLocalSequences(text, database), nil
+	// Other shards will run the text, and the edits have added what this server has sent.
+	text = withLocalSequences(text, database)
+	if text != d.Text {
+		_, err = ddl.ParseDefinition(text)
+	}
+	return text, err
 }
 
 // ExactMembers returns exact literals, in order, for the ENUM and SET members that the server
@@ -208,6 +213,9 @@ func floatDefaultByTrial(ctx context.Context, conn *client.Conn, table, column s
 			return "", err
 		}
 		if len(rows) > 0 && !rows[0][0].IsNull() {
+			if !value.IsScalar(rows[0][0]) {
+				return "", errors.New("the server returned no number")
+			}
 			return rows[0][0].String(), nil
 		}
 	}

@@ -99,7 +99,7 @@ func (r *partRestore) stagingPrefix() string {
 // interimName is the name that the staging table of a single table has just before it is published.
 // Catalogs leave out helper tables, so journaled DDL cannot rename one.
 func (r *partRestore) interimName() string {
-	return fmt.Sprintf("%s%.6x", databases.InterimPrefix, sha256.Sum256([]byte(r.work.ID())))
+	return fmt.Sprintf("%s%.6x", reserved.InterimTablePrefix, sha256.Sum256([]byte(r.work.ID())))
 }
 
 // staging returns the name of the current pass's staging table for the ith of its contents.

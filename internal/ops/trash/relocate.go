@@ -145,6 +145,11 @@ func (s Service) withCopying(ctx context.Context, r relocation, f func(*copying)
 		if c.readers[i], err = c.dial(ctx, sh); err == nil {
 			c.sources[i], err = r.readWholeRecord(ctx, c.readers[i])
 		}
+		// A destination has code and keys that a target would create without any check.
+		hasDestination := func(t *tabletv1.KeptTable) bool { return t.Destination != nil }
+		if slices.ContainsFunc(c.sources[i].GetTables(), hasDestination) {
+			return r.refuse("shard %s has begun to restore it", sh.path())
+		}
 		return err
 	}); err != nil {
 		return err

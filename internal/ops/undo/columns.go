@@ -44,7 +44,7 @@ func readColumns(ctx context.Context, s *session, condition string) (columns []p
 // selected returns the expression with which a query reads a compared column for rowimage.FromText.
 func (t *table) selected(column int) string {
 	c := t.Columns[column]
-	then, now := c.GetCharset(), t.present[column].charset
+	then, now := value.Word(c.GetCharset()), value.Word(t.present[column].charset)
 	isText := then != "" && then != "binary" && now != ""
 	if !isText || then == now {
 		return rowimage.Selected(c)

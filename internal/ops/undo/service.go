@@ -32,6 +32,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -312,22 +313,46 @@ func (c *cluster) shardsOf(ctx context.Context, database string, since time.Time
 	return shards, c.load(ctx, db.Keyspace)
 }
 
-// definedOn returns ReadPartRequest.defined_on for the part of a shard.
+// definedOn returns ReadPartRequest.defined_on for the part of a shard. The shard gets the password
+// of each successor, so a successor is a shard into which the database has been streamed from it.
 func (c *cluster) definedOn(shard string, part *undov1.Part) map[string]string {
 	elsewhere := map[string]string{}
 	for _, count := range part.GetTables() {
 		db := c.databases[count.GetDatabase()]
-		pathOf := func(s *topov1.Shard) string { return db.Keyspace + "/" + s.GetName() }
-		if db == nil || slices.ContainsFunc(db.Shards, func(s *topov1.Shard) bool { return pathOf(s) == shard }) {
+		if db == nil || isServedBy(db, shard) {
 			continue
 		}
-		for _, s := range db.Shards {
-			if db.IsHome(s.GetName()) {
-				elsewhere[db.DBName] = pathOf(s)
-			}
+		if successor := successorOf(db, shard); successor != "" {
+			elsewhere[db.DBName] = successor
 		}
 	}
 	return elsewhere
+}
+
+func isServedBy(db *topo.ResolvedDatabase, shard string) bool {
+	return slices.ContainsFunc(db.Shards, func(s *topov1.Shard) bool { return db.Keyspace+"/"+s.GetName() == shard })
+}
+
+// successorOf returns the shard that now has the definitions of a database, in place of a former
+// shard of it. Both are "keyspace/shard". It returns "" if the topology does not show that the
+// shard may have had the database.
+func successorOf(db *topo.ResolvedDatabase, shard string) (successor string) {
+	keyspace, name, _ := strings.Cut(shard, "/")
+	keys, err := vindex.ParseShardName(name)
+	if err != nil || keyspace != db.Keyspace {
+		return ""
+	}
+	wasHome := keys.Contains(db.Home()) || slices.ContainsFunc(db.Record.GetFormerHomes(), keys.Contains)
+	for _, s := range db.Shards {
+		present, err := vindex.ParseShardName(s.GetName())
+		switch {
+		case wasHome && db.IsHome(s.GetName()):
+			return db.Keyspace + "/" + s.GetName()
+		case err == nil && db.IsOnEveryShard() && present.Intersects(keys):
+			successor = db.Keyspace + "/" + s.GetName()
+		}
+	}
+	return successor
 }
 
 func (c *cluster) roleOf(database, table string) undo.Role {
@@ -386,6 +411,10 @@ func (c *cluster) readImages(ctx context.Context, parts undo.Parts) (tables []*t
 			role := c.roleOf(database, images.GetTable())
 			if database == "" || role == undo.Derived {
 				continue
+			}
+			if db := c.databases[database]; !isServedBy(db, shard) && successorOf(db, shard) == "" {
+				return nil, nil, refusef("shard %s reports rows of database %s, but is not known to have had it",
+					shard, database)
 			}
 			name := [2]string{database, images.GetTable()}
 			t := byName[name]

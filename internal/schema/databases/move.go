@@ -3,12 +3,12 @@ package databases
 import (
 	"cmp"
 	"context"
-	"regexp"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
@@ -110,18 +110,12 @@ func movedObject(db *vschema.Database, x *parse.DDLStmt) string {
 	return ""
 }
 
-// InterimPrefix starts the name that a restored table has just before it gets its own. Twelve
-// hexadecimal digits follow.
-const InterimPrefix = "plr_restored_"
-
-var interimName = regexp.MustCompile("^" + InterimPrefix + "[0-9a-f]{12}$")
-
 // FollowsHome reports whether a table of a spread database has its rows on the home shard, wherever
 // that is.
 func FollowsHome(doc *vschema.Document, table string) bool {
 	// A table cannot be renamed once it has joined a move, so a restored one joins under its own
 	// name. The restore keeps a cutover away until then.
-	if interimName.MatchString(table) {
+	if reserved.IsInterimTable(table) {
 		return false
 	}
 	return doc.Placement(table) == vschema.Unsharded && doc.Tables[table].Pinned == ""

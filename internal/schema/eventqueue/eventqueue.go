@@ -133,7 +133,7 @@ func Claim(ctx context.Context, c *client.Conn, e Entry) (*Execution, error) {
 	query := "SELECT name, " + body + ", sql_mode, connection_collation, time_zone, is_last FROM " + table
 	err := c.EachRow(ctx, query+e.key()+isUnchanged, func(f []string) {
 		event := &catalog.Routine{
-			Kind: catalog.Event, Name: f[0], Body: f[1], SQLMode: f[2], Definer: e.Definer,
+			Kind: catalog.Event, Name: f[0], Body: f[1], SQLMode: catalog.SettableMode(f[2]), Definer: e.Definer,
 			Charsets: catalog.CodeCharsets{Client: e.charset, Connection: value.Word(f[3])},
 		}
 		claimed = &Execution{Event: event, TimeZone: f[4]}

@@ -1,8 +1,12 @@
 package catalog
 
 import (
+	"bytes"
+	"errors"
 	"regexp"
+	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -16,9 +20,12 @@ import (
 // typeArgument ends at the same quote with and without NO_BACKSLASH_ESCAPES.
 const typeArgument = `(\d+|x?'([^'\\]|''|\\[^'])*')`
 
-// typeSyntax also matches the comments that servers add, such as /*M!100301 COMPRESSED*/.
+// typeComment matches the comments that servers add. In any other executable comment, two dashes
+// could hide the rest of the line.
+const typeComment = `/\*M?!\d+ COMPRESSED\*/|/\* [\w .-]*\*/`
+
 var typeSyntax = regexp.MustCompile(
-	`^\w*(\(` + typeArgument + `(, ?` + typeArgument + `)*\))?( \w+| /\*[\w .!-]*\*/)*$`)
+	`^\w*(\(` + typeArgument + `(, ?` + typeArgument + `)*\))?( (\w+|` + typeComment + `))*$`)
 
 // ReportedType is ParseType for the texts of a server.
 func ReportedType(sql, collation string) Type {
@@ -44,6 +51,25 @@ func ReportedExpression(sql string) string {
 	return string(src)
 }
 
+// ParseViewQuery parses the definition of a view. It fails for a text in which another version, or
+// a session with ANSI_QUOTES, could find other tokens. No genuine one is like that.
+func ParseViewQuery(src []byte, mode parse.Mode) (parse.Statement, error) {
+	hasDoubleQuotes := bytes.ContainsRune(src, '"') &&
+		slices.ContainsFunc(parse.Lexemes(src, mode), func(t parse.Lexeme) bool { return hasDoubleQuoted(t, src) })
+	if hasDoubleQuotes || !parse.IsUnambiguous(src, mode) {
+		return nil, errors.New("servers could read the definition of the view in different ways")
+	}
+	return parse.Parse(src, mode)
+}
+
+// singleQuoted matches one string, where a token can have several adjacent ones.
+var singleQuoted = regexp.MustCompile(`(?s)^\w*'([^'\\]|''|\\.)*'$`)
+
+func hasDoubleQuoted(t parse.Lexeme, src []byte) bool {
+	text := t.Text(src)
+	return text[0] != '`' && bytes.ContainsRune(text, '"') && !singleQuoted.Match(text)
+}
+
 // withDoubledQuotes changes 'it\'s' to the form that needs no backslash escapes.
 func withDoubledQuotes(src []byte) []byte {
 	var edits parse.Edits
@@ -67,13 +93,20 @@ func isSelfContained(src []byte, mode parse.Mode) bool {
 			depth++
 		case ")":
 			depth--
-		case "SELECT", "TABLE", ";":
+		case "SELECT", "TABLE", "SETVAL", ";":
+			return false
+		}
+		// In a character set such as latin1, some bytes beyond ASCII separate words.
+		if strings.ContainsFunc(token.Word, func(r rune) bool { return r >= utf8.RuneSelf }) {
 			return false
 		}
 		// MariaDB qualifies some built-in functions with mariadb_schema or oracle_schema.
 		qualifier := tokens.At(i - 1).Word
 		isOfServer := qualifier == "MARIADB_SCHEMA" || qualifier == "ORACLE_SCHEMA"
-		callsElsewhere := token.Word == "." && tokens.At(i+2).Word == "(" && !isOfServer
+		// A caller may replace the name of a column with a value in parentheses.
+		next := tokens.At(i + 2)
+		mayOpenCall := next.Word == "(" || next.Kind == parse.LexName && next.Word == ""
+		callsElsewhere := token.Word == "." && mayOpenCall && !isOfServer
 		leavesItsPlace := depth < 0 || depth == 0 && token.Word == ","
 		if isAfterComment || callsElsewhere || leavesItsPlace {
 			return false

@@ -213,6 +213,16 @@ type Routine struct {
 	Charsets      CodeCharsets
 }
 
+// SettableMode returns the sql_mode that information_schema shows for a routine or an event as SET
+// accepts it. MariaDB and MySQL 5.7 store ALLOW_INVALID_DATES under another name.
+func SettableMode(shown string) string {
+	flags := strings.Split(shown, ",")
+	if i := slices.Index(flags, "INVALID_DATES"); i >= 0 {
+		flags[i] = "ALLOW_INVALID_DATES"
+	}
+	return strings.Join(flags, ",")
+}
+
 // Param is a parameter of a routine.
 type Param struct {
 	Name string

@@ -117,14 +117,17 @@ func TestDefinitionHasNoQuery(t *testing.T) {
 
 func TestDefinitionIsNoOtherStatement(t *testing.T) {
 	for text, isGenuine := range map[string]bool{
-		"CREATE TABLE `t` (\n  `a` int /*!80023 INVISIBLE */ COMMENT 'table'\n)":             true,
-		"CREATE TEMPORARY TABLE `t` (\n  `a` int\n)":                                         true,
-		"CREATE TABLE `t` (`a` int COMMENT 'table */5') /*!50100 PARTITION BY HASH (`a`) */": true,
+		"CREATE TABLE `t` (\n  `a` int /*!80023 INVISIBLE */ COMMENT 'table'\n)":                     true,
+		"CREATE TABLE `t` (`a` int) /*!50100 PARTITION BY LIST (`a`) (PARTITION p VALUES IN (1)) */": true,
+		"CREATE TEMPORARY TABLE `t` (\n  `a` int\n)":                                                 true,
+		"CREATE TABLE `t` (`a` int COMMENT 'table */5') /*!50100 PARTITION BY HASH (`a`) */":         true,
 
 		"/*!99999 CREATE TABLE `t` (`a` int) */ DROP DATABASE `other`":                        false,
 		"CREATE /*!99999 TABLE `t` (`a` int) */ USER thief":                                   false,
 		"CREATE TABLE `t` /*!99999 (`a` int) */ LIKE other.t":                                 false,
 		"CREATE TABLE `t` (/*!99999 `a` int) */ LIKE other.t)":                                false,
+		"CREATE TABLE `t` (`a` int) AS VALUES ROW(f())":                                       false,
+		"CREATE TABLE `t` (`a` int) VALUES /*!50100 ROW(f()) ORDER BY 1 */ IN (1)":            false,
 		"CREATE OR REPLACE TABLE `t` (`a` int)":                                               false,
 		"CREATE TABLE `other`.`t` (`a` int)":                                                  false,
 		"CREATE TABLE `t` (a int /*!99999 , KEY (a) */, b int COMMENT '*/) TABLE other.t #')": false,
@@ -134,6 +137,13 @@ func TestDefinitionIsNoOtherStatement(t *testing.T) {
 		if _, err := ParseDefinition(text); (err == nil) != isGenuine {
 			t.Errorf("%s: %v", text, err)
 		}
+	}
+}
+
+func TestRemovedOptionJoinsNoWords(t *testing.T) {
+	d, err := ParseDefinition("CREATE TABLE `t` (a text) SEL AUTO_INCREMENT='5'ECT a FROM other.t")
+	if err == nil && strings.Contains(d.WithoutCounter(), "SELECT") {
+		t.Errorf("got %s", d.WithoutCounter())
 	}
 }
 

@@ -54,7 +54,11 @@ func hasPlainHead(text string, x *parse.DDLStmt) bool {
 }
 
 // queryKeyword matches the words without which no part of a statement can read a table.
-var queryKeyword = regexp.MustCompile(`(?i)select|table`)
+// VALUES reads none, but can call a stored function.
+var queryKeyword = regexp.MustCompile(`(?i)select|table|values`)
+
+// partitionValues matches the only other use of VALUES in a definition.
+var partitionValues = regexp.MustCompile(`(?i)\bvalues (less|in)\b`)
 
 // CheckSequence returns an error unless text, which a server has sent for SHOW CREATE SEQUENCE,
 // does nothing but create a sequence with that name in the current database.
@@ -75,11 +79,12 @@ func CheckSequence(text, name string) error {
 // mayHaveQuery guards the other shards that get one server's definition. Their flavor and version
 // decide what is a comment.
 func mayHaveQuery(src []byte) bool {
+	src = partitionValues.ReplaceAll(src, []byte("$1"))
 	if !queryKeyword.Match(src) {
 		return false
 	}
 	words, ok := parse.PossibleWords(src)
-	return !ok || slices.Contains(words, "SELECT") || slices.Contains(words, "TABLE")
+	return !ok || slices.ContainsFunc(words, func(w string) bool { return w == "SELECT" || w == "TABLE" || w == "VALUES" })
 }
 
 // mayHideQuery reports whether a string or a line comment in src could become a query when a part
@@ -87,7 +92,7 @@ func mayHaveQuery(src []byte) bool {
 // skips that comment then ends it at the next */, even inside a string. The first elementsEnd bytes
 // are the columns and keys, which edits also reorder.
 func mayHideQuery(src []byte, elementsEnd int) bool {
-	if !queryKeyword.Match(src) {
+	if !queryKeyword.Match(partitionValues.ReplaceAll(src, nil)) {
 		return false
 	}
 	comments := parse.Comments(src, parse.Mode{MariaDB: true, Version: 1}) // this version skips them all
@@ -142,9 +147,15 @@ func (d *Definition) Counter() uint64 {
 
 // remove adds an edit that deletes an option, which may be nil, and the space before it.
 func (d *Definition) remove(edits *parse.Edits, o *parse.Option) {
-	if o != nil {
-		edits.Replace(parse.Span{Start: len(strings.TrimRight(d.Text[:o.Start], " ")), End: o.End}, "")
+	if o == nil {
+		return
 	}
+	// A server leaves white space after an option. Otherwise its neighbors could form a new word.
+	separator := " "
+	if o.End == len(d.Text) || d.Text[o.End] <= ' ' {
+		separator = ""
+	}
+	edits.Replace(parse.Span{Start: len(strings.TrimRight(d.Text[:o.Start], " ")), End: o.End}, separator)
 }
 
 func (d *Definition) apply(edits *parse.Edits) string {

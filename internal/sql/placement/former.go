@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -167,6 +168,9 @@ func (p *planner) followKey(n, to tableName, old *catalog.Table, names columnNam
 
 // remember records the placement in the entry of a name, which is about to be removed.
 func (p *planner) remember(n tableName) {
+	if reserved.IsHelperTable(n.table) || reserved.IsInterimTable(n.table) { // no table gets the name again
+		return
+	}
 	doc := p.document(n.database)
 	target := targetIn(doc, n.table)
 	def := p.before.Catalog.Table(n.database, n.table)

@@ -177,5 +177,8 @@ func likeBody(definition string) (string, error) {
 	if counter := d.Options.Get("AUTO_INCREMENT"); counter != nil {
 		e.replace(counter.Span, "")
 	}
-	return string(e.result()), nil
+	// Other shards will run the text, and a removal could have joined two words into a keyword.
+	body := string(e.result())
+	_, err = ddl.ParseDefinition("CREATE TABLE t" + body)
+	return body, err
 }

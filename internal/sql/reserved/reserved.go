@@ -35,6 +35,15 @@ func IsHelperTable(name string) bool {
 	return strings.HasPrefix(name, HelperTablePrefix) || strings.HasPrefix(name, StagingTablePrefix)
 }
 
+// InterimTablePrefix starts the name that a restored table has just before it gets its own. Twelve
+// hexadecimal digits follow.
+const InterimTablePrefix = "plr_restored_"
+
+var interimName = regexp.MustCompile("^" + InterimTablePrefix + "[0-9a-f]{12}$")
+
+// IsInterimTable reports whether a table has such a name.
+func IsInterimTable(name string) bool { return interimName.MatchString(name) }
+
 // IndexTablePrefix starts the names of the tables that store the entries of global indexes.
 const IndexTablePrefix = "_pelorus_index_"
 

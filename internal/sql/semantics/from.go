@@ -343,7 +343,7 @@ func (b *binder) view(s *Source, lock *parse.LockClause) bool {
 	// A server prints definitions for the default sql_mode, and not for the session's.
 	b.Meter.Allocate(len(s.Def.View.Definition) * viewTextBytes)
 	src := []byte(s.Def.View.Definition)
-	stmt, err := parse.Parse(src, parse.Mode{MariaDB: b.env.Mode.MariaDB, Version: b.env.Mode.Version})
+	stmt, err := catalog.ParseViewQuery(src, parse.Mode{MariaDB: b.env.Mode.MariaDB, Version: b.env.Mode.Version})
 	node, isQuery := stmt.(parse.Query)
 	lacksColumns := len(s.Def.Columns) == 0
 	if err != nil || !isQuery || lacksColumns {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv/golden"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event/packed"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -143,6 +144,9 @@ func describe(w *bufio.Writer, e *event.Event) {
 					text, err := row.AppendText(nil, i)
 					sql, err2 := row.AppendLiteral(nil, i)
 					fmt.Fprintf(w, "\t%q %.200s", text, sql)
+					if err2 == nil && !packed.IsLiteral(sql) {
+						fmt.Fprint(w, " is no literal")
+					}
 					if err != nil || err2 != nil {
 						fmt.Fprintf(w, " %v %v", err, err2)
 					}

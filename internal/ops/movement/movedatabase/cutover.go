@@ -272,6 +272,9 @@ func (j *job) RoutingChange(
 	return j.homeChange(ctx, j.nextHome(m), &topov1.DatabaseMove{Workflow: &j.ID})
 }
 
+// maxFormerHomes limits Database.former_homes, and thus the moves that an undo can reach across.
+const maxFormerHomes = 16
+
 // homeChange returns the change that sets the database's home and the field move of its record.
 func (j *job) homeChange(ctx context.Context, home []byte, to *topov1.DatabaseMove) (topo.Change, error) {
 	db, err := j.database(ctx)
@@ -281,6 +284,7 @@ func (j *job) homeChange(ctx context.Context, home []byte, to *topov1.DatabaseMo
 	rec := proto.CloneOf(db.Record)
 	if !bytes.Equal(rec.GetHome(), home) {
 		rec.MovedAt = timestamppb.Now()
+		rec.FormerHomes = append(rec.FormerHomes[max(len(rec.FormerHomes)+1-maxFormerHomes, 0):], db.Home())
 	}
 	rec.Home = home
 	rec.Move = to

@@ -2,6 +2,7 @@ package reshard
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -34,6 +35,9 @@ func (j *job) copyCounters(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 				return err
 			}
 			for _, row := range rows {
+				if !redo.IsExportedBatch(row[0].String()) {
+					return errors.New("the server has sent a malformed position of a batched statement")
+				}
 				positions[at] = append(positions[at], row[0].String())
 			}
 			exported[at], err = autoinc.Export(ctx, conn)

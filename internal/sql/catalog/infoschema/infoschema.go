@@ -162,8 +162,8 @@ func (r Reader) Routines() ([]*catalog.Routine, error) {
 		r.where("ROUTINE_SCHEMA", "", nil)+" ORDER BY 1, 2",
 		func(f []string) {
 			routine := &catalog.Routine{
-				Kind: f[0], Name: f[1], Body: f[2], SQLMode: f[3], Definer: f[4], Invoker: f[5] == "INVOKER",
-				Deterministic: f[6] == "YES", DataAccess: f[7],
+				Kind: f[0], Name: f[1], Body: f[2], SQLMode: catalog.SettableMode(f[3]), Definer: f[4],
+				Invoker: f[5] == "INVOKER", Deterministic: f[6] == "YES", DataAccess: f[7],
 				Charsets: charsetsOf(f[8:]),
 			}
 			out, byName[[2]string(f)] = append(out, routine), routine
@@ -230,7 +230,8 @@ func (r Reader) Events() ([]*catalog.Routine, error) {
 	var out []*catalog.Routine
 	err := r.scan("EVENT_NAME, EVENT_DEFINITION, SQL_MODE", "EVENTS", r.where("EVENT_SCHEMA", "", nil),
 		func(f []string) {
-			out = append(out, &catalog.Routine{Kind: catalog.Event, Name: f[0], Body: f[1], SQLMode: f[2]})
+			mode := catalog.SettableMode(f[2])
+			out = append(out, &catalog.Routine{Kind: catalog.Event, Name: f[0], Body: f[1], SQLMode: mode})
 		})
 	out = slices.DeleteFunc(out, (*catalog.Routine).IsInertEvent)
 	for _, e := range out {

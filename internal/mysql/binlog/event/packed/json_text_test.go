@@ -32,7 +32,7 @@ func FuzzJSONText(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text []byte) {
 		got := string(AppendJSONText(nil, text))
-		if strings.HasPrefix(got, "/*") && (strings.Count(got, "*/") != 2 || !strings.HasSuffix(got, "*/")) {
+		if !IsLiteral([]byte(got)) {
 			t.Errorf("%q: %s", text, got)
 		}
 	})

@@ -17,7 +17,7 @@ func TestAppendTypedJSON(t *testing.T) {
 		{"1", `5`, ""}, {"00", `5`, ""}, {"5", `"base64:type246:AA=="`, ""},
 	} {
 		got, ok := AppendTypedJSON(nil, []byte(tc.digits), []byte(tc.text))
-		if ok != (tc.want != "") || !strings.Contains(string(got), tc.want) {
+		if ok != (tc.want != "") || !strings.Contains(string(got), tc.want) || ok && !IsLiteral(got) {
 			t.Errorf("%s as %s: got %s, %t, want %s", tc.text, tc.digits, got, ok, tc.want)
 		}
 	}

@@ -22,7 +22,7 @@ func AppendQuoted(dst, s []byte, charset string) []byte {
 	case "ucs2", "utf16", "utf16le", "utf32": // not ASCII-compatible, so use hex
 		return value.AppendBytes(append(append(append(dst, '_'), charset...), ' '), s)
 	}
-	return value.AppendString(append(append(dst, '_'), charset...), s, false)
+	return value.AppendString(append(append(dst, '_'), value.Word(charset)...), s, false)
 }
 
 func isASCII(s []byte) bool {

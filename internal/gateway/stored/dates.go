@@ -1,0 +1,137 @@
+package stored
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+)
+
+// An irregular date has a zero part, or does not exist. A variable can hold one under any SQL mode,
+// but no constant of its type can unless the mode allows such dates. datum.literal therefore
+// returns a string or a number for it, which only some contexts read as they would read the date.
+
+func isIrregularDate(d datum) bool { return d.typ != nil && !exact.Comparable(d.data, d.typ) }
+
+func hasDate(t *catalog.Type) bool { return t.Kind == value.KindDate || t.Kind == value.KindDateTime }
+
+// place is the context of a value.
+type place struct {
+	// sql is nil for an assignment to a variable.
+	sql *program.SQL
+	at  parse.Span
+	use program.Use
+	// column is the type that the value is stored in or compared with, or nil.
+	column *catalog.Type
+	// showsItems is as in environment.
+	showsItems bool
+}
+
+// withDateType returns d, or a constant of its type if d is an irregular date. It fails if the SQL
+// mode allows no such constant, and the context is not known to do without one.
+func (r *Runner) withDateType(d datum, c place) (datum, error) {
+	if !isIrregularDate(d) {
+		return d, nil
+	}
+	dialect, err := r.vars.Dialect()
+	if err != nil {
+		return d, err
+	}
+	forbidsZero, forbidsZeroPart := dialect.HasMode("NO_ZERO_DATE"), dialect.HasMode("NO_ZERO_IN_DATE")
+	text := string(d.data)
+	var hasConstant bool
+	switch {
+	case strings.Trim(text, "0-:. ") == "":
+		hasConstant = !forbidsZero
+	// For a zero date with a time, a server applies one mode to a string and the other to a column.
+	case strings.HasPrefix(text, "0000-00-00"):
+		if forbidsZero != forbidsZeroPart {
+			return d, errIrregularDate()
+		}
+		hasConstant = !forbidsZero
+	case strings.Contains(text, "-00"):
+		hasConstant = !forbidsZeroPart
+	default:
+		isInYearZero := strings.HasPrefix(text, "0000") && exact.Comparable([]byte("0001"+text[4:]), d.typ)
+		hasConstant = isInYearZero || dialect.HasMode("ALLOW_INVALID_DATES")
+	}
+	switch {
+	case c.columnReadsText():
+		return d, nil
+	case hasConstant && d.typ.Kind == value.KindDate:
+		return datum{data: fmt.Appendf(nil, "CAST('%s' AS DATE)", text)}, nil
+	case hasConstant:
+		return datum{data: fmt.Appendf(nil, "CAST('%s' AS DATETIME(%d))", text, d.typ.Scale)}, nil
+	case c.sql != nil && r.ignoresDateType(c):
+		return d, nil
+	}
+	return d, errIrregularDate()
+}
+
+func errIrregularDate() error {
+	return refuse("this use of a zero or invalid date that the SQL mode rejects")
+}
+
+// columnReadsText reports whether the column takes what datum.literal returns as it takes the date.
+func (c place) columnReadsText() bool {
+	t := c.column
+	if t == nil {
+		return false
+	}
+	isNumber := isInteger(t) || isFloating(t) || t.Kind == value.KindDecimal
+	isString := t.Kind == value.KindString || t.Kind == value.KindBytes
+	return hasDate(t) || c.use == program.Stored && (isNumber || isString)
+}
+
+// ignoresDateType reports whether an expression is known to have the same result for what
+// datum.literal returns as for the date.
+func (r *Runner) ignoresDateType(c place) bool {
+	// A choice has the common type of its results, which only a string among them decides.
+	if results, _ := resultsOf(parentOf(c.sql.Tree, c.at)); results != nil {
+		isResult := func(e parse.Expr) bool { return semantics.Unparen(e).Range() == c.at }
+		return slices.ContainsFunc(results, isResult) && slices.ContainsFunc(results, isStringLiteral)
+	}
+	switch parent := parentOf(c.sql.Tree, c.at).(type) {
+	case *parse.IsExpr:
+		return parent.What == "NULL"
+	case *parse.SelectStmt:
+		if parent.Having != nil { // it can compare the item
+			return false
+		}
+	case *parse.Binary:
+		if c.use == program.Operand { // MariaDB compares a date and a number as dates
+			return !r.mariaDB || !isComparison(parent)
+		}
+	}
+	return c.use == program.General && r.isReadAsString(c.sql, c.at, c.showsItems)
+}
+
+func isStringLiteral(e parse.Expr) bool {
+	lit, ok := e.(*parse.Literal)
+	return ok && lit.Kind == parse.LitString
+}
+
+// placeOf returns the place of a variable with the value d. Where it matters, a date that is a
+// whole item of a query counts as stored in the column or variable that receives the item.
+func (r *Runner) placeOf(d datum, s *program.SQL, ref program.Ref, env environment) place {
+	c := place{sql: s, at: ref.Span, use: ref.Use, column: r.columnOf(s.Tree, ref), showsItems: env.showsItems}
+	if d.isNull() || d.typ == nil || !hasDate(d.typ) {
+		return c
+	}
+	query, position := itemAt(s.Tree, ref.Span)
+	if query == nil || query.Having != nil {
+		return c
+	}
+	receiver, _ := r.receiverOf(s, query, position, env) // nil if it is unknown
+	// MySQL copies a DATE into an integer with the digits of a time.
+	if receiver != nil && (isIrregularDate(d) || isInteger(receiver) && !r.mariaDB) {
+		c.use, c.column = program.Stored, receiver
+	}
+	return c
+}
