@@ -10,7 +10,9 @@ import (
 
 // TestKeyJSONRoundTrip checks that literals with invalid UTF-8 survive encoding.
 func TestKeyJSONRoundTrip(t *testing.T) {
-	for _, p := range []move.Key{nil, {}, {"1"}, {"_latin1'caf\xe9'", "x'00FF'"}, {"'né'", "NULL"}, {"'\x00\xff\"\\\\'"}} {
+	for _, p := range []move.Key{
+		nil, {}, {"1"}, {"_latin1'caf\xe9'", "x'00FF'"}, {"'né'", "NULL"}, {"'\x00\xff\"\\\\'"},
+	} {
 		text, err := json.Marshal(p)
 		if err != nil {
 			t.Fatal(err)

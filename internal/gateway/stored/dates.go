@@ -85,8 +85,8 @@ func (c place) columnReadsText() bool {
 		return false
 	}
 	isNumber := isInteger(t) || isFloating(t) || t.Kind == value.KindDecimal
-	isString := t.Kind == value.KindString || t.Kind == value.KindBytes
-	return hasDate(t) || c.use == program.Stored && (isNumber || isString)
+	convertsAlike := isNumber || t.Kind == value.KindString || t.Kind == value.KindBytes
+	return hasDate(t) || c.use == program.Stored && convertsAlike
 }
 
 // ignoresDateType reports whether an expression is known to have the same result for what
@@ -130,7 +130,8 @@ func (r *Runner) placeOf(d datum, s *program.SQL, ref program.Ref, env environme
 	}
 	receiver, _ := r.receiverOf(s, query, position, env) // nil if it is unknown
 	// MySQL copies a DATE into an integer with the digits of a time.
-	if receiver != nil && (isIrregularDate(d) || isInteger(receiver) && !r.mariaDB) {
+	gainsDigits := receiver != nil && isInteger(receiver) && !r.mariaDB
+	if gainsDigits || receiver != nil && isIrregularDate(d) {
 		c.use, c.column = program.Stored, receiver
 	}
 	return c

@@ -84,7 +84,8 @@ func mayHaveQuery(src []byte) bool {
 		return false
 	}
 	words, ok := parse.PossibleWords(src)
-	return !ok || slices.ContainsFunc(words, func(w string) bool { return w == "SELECT" || w == "TABLE" || w == "VALUES" })
+	startsQuery := func(word string) bool { return word == "SELECT" || word == "TABLE" || word == "VALUES" }
+	return !ok || slices.ContainsFunc(words, startsQuery)
 }
 
 // mayHideQuery reports whether a string or a line comment in src could become a query when a part

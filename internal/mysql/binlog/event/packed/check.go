@@ -26,8 +26,8 @@ var (
 )
 
 // IsLiteral reports whether sql has one of the forms in which this package and package event write
-// a value. Such text reads no table and calls no stored function, whoever has sent it. The session
-// that runs it must use utf8mb4 and an empty sql_mode.
+// a value. Such text reads no table and calls no stored function, even from a stolen host. The
+// session that runs it must use utf8mb4 and an empty sql_mode.
 func IsLiteral(sql []byte) bool {
 	if bytes.HasPrefix(sql, []byte("/*")) {
 		return typedJSON.Match(sql)
