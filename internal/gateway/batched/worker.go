@@ -164,6 +164,11 @@ func (w *Worker) advance(ctx context.Context, p *batchv1.Position) (sql string, 
 		p.Last = convert[[]byte](last)
 	}
 	r := move.Range{After: convert[string](p.GetAfter()), Upto: convert[string](p.GetLast())}
+	for _, key := range []move.Key{r.After, r.Upto} {
+		if len(key) > 0 && len(key) != len(s.Table.KeyColumns()) {
+			return "", batchdml.Refuse("the stored position does not fit the key of %s", s.Target)
+		}
+	}
 	for n := w.sizer.Rows(); ; n *= 2 {
 		key, found, err := w.readKey(ctx, s.NthKeySQL(r, n))
 		switch {

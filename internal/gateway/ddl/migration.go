@@ -143,17 +143,23 @@ func (r *Runner) addSettings(spec *migrationv1.Spec) error {
 	if err != nil {
 		return r.back.HandleError(err)
 	}
+	var reported []string
 	for _, rows := range answers {
-		settings := append(strings.Split(cmp.Or(rows...), " "), "", "", "")
-		// The control node sends the statement as UTF-8.
-		isASCII := utf8.RuneCountInString(spec.GetSql()) == len(spec.GetSql())
-		if !strings.HasPrefix(settings[0], "utf8") && !isASCII {
-			return sqlddl.Refuse("a statement with non-ASCII characters needs SET NAMES utf8mb4")
-		}
-		spec.TimeZone = &settings[1]
-		spec.SkipForeignKeyChecks = new(settings[2] == "0")
-		spec.SqlMode = &settings[3]
+		reported = append(reported, cmp.Or(rows...))
 	}
+	agreed, err := sqlddl.CommonSettings(reported)
+	if err != nil {
+		return err
+	}
+	settings := append(strings.Split(agreed, " "), "", "", "")
+	// The control node sends the statement as UTF-8.
+	isASCII := utf8.RuneCountInString(spec.GetSql()) == len(spec.GetSql())
+	if !strings.HasPrefix(settings[0], "utf8") && !isASCII {
+		return sqlddl.Refuse("a statement with non-ASCII characters needs SET NAMES utf8mb4")
+	}
+	spec.TimeZone = &settings[1]
+	spec.SkipForeignKeyChecks = new(settings[2] == "0")
+	spec.SqlMode = &settings[3]
 	return nil
 }
 

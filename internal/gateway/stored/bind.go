@@ -58,7 +58,10 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 			return nil, err
 		}
 		d = r.inContext(d, s, ref.Span, env.showsItems)
-		place := r.placeOf(d, s, ref, env)
+		place, err := r.placeOf(d, s, ref, env)
+		if err != nil {
+			return nil, err
+		}
 		if d, err = r.withDateType(d, place); err != nil {
 			return nil, err
 		}

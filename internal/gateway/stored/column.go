@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
 )
 
 // A server fills a row in the order of the statement, runs the BEFORE triggers, and then checks the
@@ -41,7 +42,9 @@ func (w *writer) store(r *row, column int, d datum) (err error) {
 	mayFireInVain := w.isStrict && w.leavesTraces && w.hasTriggers("BEFORE", r.event)
 	mayLoseDateCheck := isTemporal(&w.def.Columns[column].Type) && w.mayAssignTime() // see storeStep
 	isConvertedEarly := w.isObserved || mayFireInVain || mayLoseDateCheck
-	if w.isNeeded[column] || isConvertedEarly {
+	inColumn := place{use: program.Stored, column: &w.def.Columns[column].Type}
+	needsDateType := isIrregularDate(d) && !inColumn.columnReadsText()
+	if w.isNeeded[column] || isConvertedEarly || needsDateType {
 		d, err = w.convertFor(column, d)
 	} else {
 		r.unconverted = append(r.unconverted, column)

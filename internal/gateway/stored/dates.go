@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
@@ -62,7 +63,7 @@ func (r *Runner) withDateType(d datum, c place) (datum, error) {
 		hasConstant = isInYearZero || dialect.HasMode("ALLOW_INVALID_DATES")
 	}
 	switch {
-	case c.columnReadsText():
+	case c.columnReadsText(), c.use == program.Stored && d.isCopiedAsDigits(c.column, r.mariaDB):
 		return d, nil
 	case hasConstant && d.typ.Kind == value.KindDate:
 		return datum{data: fmt.Appendf(nil, "CAST('%s' AS DATE)", text)}, nil
@@ -93,11 +94,17 @@ func (c place) columnReadsText() bool {
 // datum.literal returns as for the date.
 func (r *Runner) ignoresDateType(c place) bool {
 	// A choice has the common type of its results, which only a string among them decides.
-	if results, _ := resultsOf(parentOf(c.sql.Tree, c.at)); results != nil {
+	around := parentOf(c.sql.Tree, c.at)
+	if results, passesOn := resultsOf(around); results != nil {
 		isResult := func(e parse.Expr) bool { return semantics.Unparen(e).Range() == c.at }
-		return slices.ContainsFunc(results, isResult) && slices.ContainsFunc(results, isStringLiteral)
+		isString := slices.ContainsFunc(results, isResult) && slices.ContainsFunc(results, isStringLiteral)
+		if !isString || !passesOn || r.mariaDB {
+			return isString
+		}
+		_, isItem := parentOf(c.sql.Tree, around.Range()).(*parse.SelectStmt)
+		return isItem || r.isReadAsString(c.sql, around.Range(), c.showsItems)
 	}
-	switch parent := parentOf(c.sql.Tree, c.at).(type) {
+	switch parent := around.(type) {
 	case *parse.IsExpr:
 		return parent.What == "NULL"
 	case *parse.SelectStmt:
@@ -105,6 +112,11 @@ func (r *Runner) ignoresDateType(c place) bool {
 			return false
 		}
 	case *parse.Binary:
+		// MySQL adds an interval to a variable with the 31st of February, but not to a string.
+		_, followsInterval := parent.Left.(*parse.Interval)
+		if followsInterval || addsInterval(parent) && !r.mariaDB {
+			return false
+		}
 		if c.use == program.Operand { // MariaDB compares a date and a number as dates
 			return !r.mariaDB || !isComparison(parent)
 		}
@@ -119,20 +131,26 @@ func isStringLiteral(e parse.Expr) bool {
 
 // placeOf returns the place of a variable with the value d. Where it matters, a date that is a
 // whole item of a query counts as stored in the column or variable that receives the item.
-func (r *Runner) placeOf(d datum, s *program.SQL, ref program.Ref, env environment) place {
+func (r *Runner) placeOf(d datum, s *program.SQL, ref program.Ref, env environment) (place, error) {
 	c := place{sql: s, at: ref.Span, use: ref.Use, column: r.columnOf(s.Tree, ref), showsItems: env.showsItems}
-	if d.isNull() || d.typ == nil || !hasDate(d.typ) {
-		return c
+	// MySQL copies the digits of a variable into an integer or a YEAR; see datum.timeSQL.
+	mayCopyDigits := d.typ != nil && isTemporal(d.typ) && !r.mariaDB
+	if d.isNull() || !mayCopyDigits && !isIrregularDate(d) {
+		return c, nil
 	}
 	query, position := itemAt(s.Tree, ref.Span)
 	if query == nil || query.Having != nil {
-		return c
+		return c, nil
 	}
-	receiver, _ := r.receiverOf(s, query, position, env) // nil if it is unknown
-	// MySQL copies a DATE into an integer with the digits of a time.
-	gainsDigits := receiver != nil && isInteger(receiver) && !r.mariaDB
-	if gainsDigits || receiver != nil && isIrregularDate(d) {
+	receiver, err := r.receiverOf(s, query, position, env)
+	if errcode.Has(err, errcode.Unsupported) { // the receiver is unknown
+		return c, nil
+	}
+	if receiver == nil {
+		return c, err
+	}
+	if isIrregularDate(d) || isInteger(receiver) || receiver.Kind == value.KindYear {
 		c.use, c.column = program.Stored, receiver
 	}
-	return c
+	return c, nil
 }

@@ -233,9 +233,12 @@ func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber bool) (
 	mayBecomeText := !asNumber && use != program.Compared
 	copiesField := use == program.Stored && d.isField
 	storesInLongString := copiesField && column != nil && maxBytes(column) >= 0
+	isYearZero := t.Kind == value.KindYear && strings.Trim(text, "0") == ""
 	switch {
 	case t.Zerofill && mayBecomeText && !d.isNull():
 		return "", refuse("a ZEROFILL value that may be used as a string")
+	case isYearZero && mayBecomeText: // as a number it would lose three digits
+		return "", refuse("the YEAR 0000 where it may be used as a string")
 		// A server copies the bytes of a BIT into a TEXT or BLOB, but its digits into a shorter
 		// string.
 	case t.Kind == value.KindBit && storesInLongString:
@@ -266,6 +269,16 @@ func (d datum) bits() string {
 	return fmt.Sprintf("b'%0*b'", d.typ.Length, n)
 }
 
+// isCopiedAsDigits reports whether a column, which may be nil, gets a date or time as one number,
+// with the digits of a time after a DATE. MySQL does that for a variable or another column. From a
+// literal, it would store only the date in an integer, and the year in a YEAR.
+func (d datum) isCopiedAsDigits(column *catalog.Type, mariaDB bool) bool {
+	if column == nil || mariaDB || !d.isField {
+		return false
+	}
+	return column.Kind == value.KindYear || isInteger(column) && d.typ.Kind == value.KindDate
+}
+
 func (d datum) timeSQL(use program.Use, column *catalog.Type, mariaDB bool) (string, error) {
 	t := d.typ
 	keywords := map[value.Kind]string{value.KindDate: "DATE", value.KindDateTime: "TIMESTAMP", value.KindTime: "TIME"}
@@ -283,12 +296,15 @@ func (d datum) timeSQL(use program.Use, column *catalog.Type, mariaDB bool) (str
 		sql, err := exact.AppendWithOffset(nil, d.number)
 		return string(sql), err
 	}
-	// MySQL copies a DATE into an integer with the digits of a time.
-	copiesDate := use == program.Stored && d.isField && t.Kind == value.KindDate
-	isToInteger := column != nil && isInteger(column)
 	digits := strings.NewReplacer("-", "", ":", "", " ", "").Replace
-	if copiesDate && isToInteger && !mariaDB {
-		return digits(string(d.data)) + "000000", nil
+	if use == program.Stored && d.isCopiedAsDigits(column, mariaDB) {
+		switch t.Kind {
+		case value.KindDate:
+			return digits(string(d.data)) + "000000", nil
+		case value.KindTime:
+			return strings.ReplaceAll(string(d.data), ":", ""), nil
+		}
+		return digits(string(d.data)), nil
 	}
 	// A strict server rejects the typed literal of a zero date, which a variable can still have.
 	isNumber := use == program.Operand || use == program.Stored && takesNumber(column)

@@ -5,6 +5,7 @@ CREATE TABLE v (id INT PRIMARY KEY) /*!999999 SHARD BY (id) */
 CREATE TABLE odd (id INT PRIMARY KEY, n INT UNIQUE, b BINARY(3) DEFAULT x'00ff80', f FLOAT NOT NULL DEFAULT 1.2345678, s VARCHAR(3) CHARACTER SET utf8mb4 DEFAULT '😀', at TIMESTAMP NOT NULL) /*!999999 SHARD BY (id) */
 CREATE TABLE timed (id INT PRIMARY KEY, k INT, s VARCHAR(3) CHARACTER SET latin1, e ENUM('a', 'b') NOT NULL, d DATE, at TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP) /*!999999 SHARD BY (id) */
 CREATE TABLE flag (id INT PRIMARY KEY, k INT, b BIT(8)) /*!999999 SHARD BY (id) */
+CREATE TABLE clock (id INT PRIMARY KEY, c TIME, y YEAR) /*!999999 SHARD BY (id) */
 INSERT INTO flag VALUES (1, 1, 49)
 INSERT INTO timed (id, k, s) VALUES (1, 1, 'é'), (2, 1, 'é'), (3, 1, 'é'), (4, 1, 'é')
 INSERT INTO t VALUES (1, 1, 65, '["é"]', '2020-02-29'), (4, 2, 1023, 'null', NULL), (6, 2, NULL, NULL, NULL)
@@ -562,3 +563,26 @@ UPDATE t SET d = NULL WHERE id = 1
 @section a routine that allows invalid dates
 SET sql_mode = 'ALLOW_INVALID_DATES'; CREATE PROCEDURE p(x DATE) SELECT COUNT(*), x > '2020-02-29', IFNULL(x, x) + 0 FROM u
 CALL p('2020-02-31')
+
+@section a zero date that a statement with a trigger stores as a time
+SET sql_mode = ''; CREATE TRIGGER g AFTER INSERT ON clock FOR EACH ROW DELETE FROM u
+SET sql_mode = ''
+UPDATE t SET d = '2020-00-00'
+INSERT INTO clock SELECT id, d, d FROM t ORDER BY id
+
+@section refused interval after an invalid date on MySQL
+SET sql_mode = ''; CREATE TRIGGER g AFTER UPDATE ON t FOR EACH ROW SET @trace = CONCAT(OLD.d + INTERVAL 1 DAY, (SELECT COUNT(*) FROM u))
+SET sql_mode = 'ALLOW_INVALID_DATES'
+UPDATE t SET d = '2020-02-31' WHERE id = 1
+UPDATE t SET d = NULL WHERE id = 1
+
+@section dates and times as years
+SET sql_mode = ''; CREATE PROCEDURE p(x DATE, z DATETIME, c TIME) BEGIN DECLARE a, b, e, f YEAR; SET a = x, b = z, e = c; SELECT z INTO f FROM u LIMIT 1; INSERT INTO clock (id, y) VALUES (10, x), (11, z), (12, c); INSERT INTO clock (id, y) SELECT id + 20, x FROM u ORDER BY id; SELECT a + 0, b + 0, e + 0, f + 0; END
+SET sql_mode = ''
+CALL p('2020-01-02', '2021-01-02 03:04:05', '00:00:05')
+INSERT INTO clock SELECT id + 1, d, d FROM t ORDER BY id
+
+@section refused text of the year without a date
+SET sql_mode = ''; CREATE PROCEDURE p(y YEAR) SELECT CONCAT(y), COUNT(*) FROM u
+CALL p(2020)
+CALL p(0)

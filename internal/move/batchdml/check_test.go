@@ -156,3 +156,15 @@ func TestPositionsCompareAsBytes(t *testing.T) {
 		}
 	}
 }
+
+func TestDecodeRefusesForgedKeys(t *testing.T) {
+	for literal, isGenuine := range map[string]bool{
+		"-5": true, "1.5e-7": true, "_utf8mb4 x'61'": true, "'2020-01-01 00:00:00.5'": true, "FROM_UNIXTIME(1.5)": true,
+		"0) OR (TRUE": false, "f()": false, "'' OR ''": false,
+	} {
+		_, err := Decode(Encode(&batchv1.Position{After: [][]byte{[]byte(literal)}}))
+		if (err == nil) != isGenuine {
+			t.Errorf("%s: %v", literal, err)
+		}
+	}
+}

@@ -2,6 +2,9 @@ package batchdml
 
 import (
 	"encoding/binary"
+	"errors"
+	"regexp"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -35,8 +38,21 @@ func Encode(p *batchv1.Position) []byte {
 	return progress
 }
 
+// keyLiteral matches the parts of a result of Statement.KeyOf.
+var keyLiteral = regexp.MustCompile(
+	`^(-?[0-9][0-9.]*(e[-+]?[0-9]+)?|_\w+ x'[0-9a-f]*'|'[-0-9:. ]*'|FROM_UNIXTIME\([0-9.]+\))$`)
+
 // Decode is the inverse of Encode. No bytes stand for the start of the table.
 func Decode(progress []byte) (*batchv1.Position, error) {
 	p := new(batchv1.Position)
-	return p, proto.Unmarshal(progress[min(len(progress), 8):], p)
+	if err := proto.Unmarshal(progress[min(len(progress), 8):], p); err != nil {
+		return nil, err
+	}
+	// One shard has sent the keys, and they become a part of the statements for all shards.
+	for _, literal := range slices.Concat(p.GetAfter(), p.GetLast()) {
+		if !keyLiteral.Match(literal) {
+			return nil, errors.New("the stored position of the batched statement has a key that is no literal")
+		}
+	}
+	return p, nil
 }

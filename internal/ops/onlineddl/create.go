@@ -60,6 +60,33 @@ func (j *job) createSteps() []run.Step {
 // undoneByRegister is the Undo of steps whose effects the rollback of "register" removes.
 func undoneByRegister(context.Context, *run.Work) error { return nil }
 
+// settings returns those of the spec, or else the defaults of the servers.
+func (j *job) settings(ctx context.Context, keyspace string, names []string) (sqlMode, timeZone *string, _ error) {
+	if j.spec.SqlMode != nil && j.spec.TimeZone != nil {
+		return j.spec.SqlMode, j.spec.TimeZone, nil
+	}
+	reported := make([][2]string, len(names))
+	if err := cmp.Or(shards.ForEach(ctx, len(names), func(i int) error {
+		_, conn, err := j.deps.connect(ctx, keyspace, names[i])
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		_, rows, err := conn.QueryAll(ctx, "SELECT @@GLOBAL.sql_mode, @@GLOBAL.time_zone")
+		if err == nil {
+			reported[i] = [2]string{rows[0][0].String(), rows[0][1].String()}
+		}
+		return err
+	})...); err != nil {
+		return nil, nil, err
+	}
+	defaults, err := ddl.CommonSettings(reported)
+	if err != nil {
+		return nil, nil, run.Permanent(err)
+	}
+	return cmp.Or(j.spec.SqlMode, &defaults[0]), cmp.Or(j.spec.TimeZone, &defaults[1]), nil
+}
+
 // plan returns the record for the spec, without the fields that need a shadow table.
 func (j *job) plan(ctx context.Context) (shadow.Change, error) {
 	c := shadow.Change{SchemaChange: &migrationv1.SchemaChange{
@@ -84,12 +111,13 @@ func (j *job) plan(ctx context.Context) (shadow.Change, error) {
 		return c, err
 	}
 	defer conn.Close()
-	_, defaults, err := conn.QueryAll(ctx, "SELECT @@GLOBAL.sql_mode, @@GLOBAL.time_zone, @@lower_case_table_names")
+	_, letterCase, err := conn.QueryAll(ctx, "SELECT @@lower_case_table_names")
 	if err != nil {
 		return c, err
 	}
-	c.SqlMode = cmp.Or(j.spec.SqlMode, new(defaults[0][0].String()))
-	c.TimeZone = cmp.Or(j.spec.TimeZone, new(defaults[0][1].String()))
+	if c.SqlMode, c.TimeZone, err = j.settings(ctx, d.Keyspace, c.Shards); err != nil {
+		return c, err
+	}
 	s, err := ddl.ParseAlter(c.GetSql(), ddl.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
 	if err != nil {
 		return c, run.Permanent(err)
@@ -118,7 +146,7 @@ func (j *job) plan(ctx context.Context) (shadow.Change, error) {
 		return c, err
 	}
 	// Foreign keys and the binlog have the server's spelling.
-	if foldsNames := defaults[0][2].String() != "0"; foldsNames {
+	if foldsNames := letterCase[0][0].String() != "0"; foldsNames {
 		c.Table = &t.Name
 	}
 	if len(c.Shards) > 1 && s.NumbersRows(t.Definition) {

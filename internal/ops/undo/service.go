@@ -102,6 +102,7 @@ func (s *Service) Undo(
 		return nil, ctx.Err()
 	}
 	c := s.newCluster()
+	c.committed = id.Time
 	parts, err := c.locate(ctx, id)
 	if err != nil {
 		return nil, err
@@ -241,12 +242,16 @@ type cluster struct {
 	names     map[string]map[string]string
 	docs      map[string]*vschema.Document
 	databases map[string]*topo.ResolvedDatabase
+	// shards has the records of all shards of those keyspaces, by "keyspace/shard".
+	shards map[string]*topov1.Shard
+	// committed is the time in the ID of the transaction that is being undone.
+	committed time.Time
 }
 
 func (s *Service) newCluster() *cluster {
 	return &cluster{
 		Deps: s.Deps, names: map[string]map[string]string{}, docs: map[string]*vschema.Document{},
-		databases: map[string]*topo.ResolvedDatabase{},
+		databases: map[string]*topo.ResolvedDatabase{}, shards: map[string]*topov1.Shard{},
 	}
 }
 
@@ -259,6 +264,13 @@ func (c *cluster) load(ctx context.Context, shard string) error {
 	databases, err := c.Movement.Topo.ResolveDatabases(ctx, keyspace)
 	if err != nil {
 		return err
+	}
+	records, err := c.Movement.Topo.Shards(ctx, keyspace)
+	if err != nil {
+		return err
+	}
+	for _, record := range records {
+		c.shards[keyspace+"/"+record.GetName()] = record
 	}
 	names := map[string]string{}
 	for _, resolved := range databases {
@@ -322,7 +334,7 @@ func (c *cluster) definedOn(shard string, part *undov1.Part) map[string]string {
 		if db == nil || isServedBy(db, shard) {
 			continue
 		}
-		if successor := successorOf(db, shard); successor != "" {
+		if successor := c.successorOf(db, shard); successor != "" {
 			elsewhere[db.DBName] = successor
 		}
 	}
@@ -335,20 +347,26 @@ func isServedBy(db *topo.ResolvedDatabase, shard string) bool {
 
 // successorOf returns the shard that now has the definitions of a database, in place of a former
 // shard of it. Both are "keyspace/shard". It returns "" if the topology does not show that the
-// shard may have had the database.
-func successorOf(db *topo.ResolvedDatabase, shard string) (successor string) {
+// shard may have had the database when the transaction committed.
+func (c *cluster) successorOf(db *topo.ResolvedDatabase, shard string) (successor string) {
 	keyspace, name, _ := strings.Cut(shard, "/")
 	keys, err := vindex.ParseShardName(name)
 	if err != nil || keyspace != db.Keyspace {
 		return ""
 	}
-	wasHome := keys.Contains(db.Home()) || slices.ContainsFunc(db.Record.GetFormerHomes(), keys.Contains)
+	record, movedAt := c.shards[shard], db.Record.GetMovedAt().AsTime()
+	earliest := c.committed.Add(-maxClockSkew)
+	wasReplaced := record.GetServedUntil().AsTime().After(earliest)
+	sawMove := movedAt.After(earliest) && record.GetCreatedAt().AsTime().Before(movedAt.Add(maxClockSkew))
+	wasFormerHome := sawMove && slices.ContainsFunc(db.Record.GetFormerHomes(), keys.Contains)
+	wasHome := wasFormerHome || wasReplaced && keys.Contains(db.Home())
+	wasAmongAll := wasReplaced && db.IsOnEveryShard()
 	for _, s := range db.Shards {
 		present, err := vindex.ParseShardName(s.GetName())
 		switch {
 		case wasHome && db.IsHome(s.GetName()):
 			return db.Keyspace + "/" + s.GetName()
-		case err == nil && db.IsOnEveryShard() && present.Intersects(keys):
+		case err == nil && wasAmongAll && present.Intersects(keys):
 			successor = db.Keyspace + "/" + s.GetName()
 		}
 	}
@@ -412,7 +430,7 @@ func (c *cluster) readImages(ctx context.Context, parts undo.Parts) (tables []*t
 			if database == "" || role == undo.Derived {
 				continue
 			}
-			if db := c.databases[database]; !isServedBy(db, shard) && successorOf(db, shard) == "" {
+			if db := c.databases[database]; !isServedBy(db, shard) && c.successorOf(db, shard) == "" {
 				return nil, nil, refusef("shard %s reports rows of database %s, but is not known to have had it",
 					shard, database)
 			}

@@ -111,19 +111,26 @@ func (x *execution) askShards(
 	if shard := d.onlyShardOf(table); shard != "" {
 		shards = []string{shard}
 	}
-	if err := withConn(ctx, x.client, AsClient, x.Session, x.database, shards[0], func(c *Conn) error {
-		_, rows, err := c.QueryAll(ctx, "SELECT CAST(@@sql_mode AS BINARY), CAST(@@time_zone AS BINARY) LIMIT 1")
-		if err == nil {
-			record.SqlMode = new(rows[0][0].String())
-			record.TimeZone = new(rows[0][1].String())
-		}
-		return err
+	reported := make([][2]string, len(shards))
+	if err := fanout.All(fanout.Shards, shards, func(i int, shard string) error {
+		return withConn(ctx, x.client, AsClient, x.Session, x.database, shard, func(c *Conn) error {
+			_, rows, err := c.QueryAll(ctx, "SELECT CAST(@@sql_mode AS BINARY), CAST(@@time_zone AS BINARY) LIMIT 1")
+			if err == nil {
+				reported[i] = [2]string{rows[0][0].String(), rows[0][1].String()}
+			}
+			return err
+		})
 	}); err != nil {
 		return false, err
 	}
+	settings, err := ddl.CommonSettings(reported)
+	if err != nil {
+		return false, err
+	}
+	record.SqlMode, record.TimeZone = &settings[0], &settings[1]
 
 	var hasFailed atomic.Bool
-	err := fanout.All(fanout.Shards, shards, func(_ int, shard string) error {
+	err = fanout.All(fanout.Shards, shards, func(_ int, shard string) error {
 		c, err := x.client.Connect(ctx, AsSystem, Session{}, x.database, shard)
 		if err != nil {
 			return err

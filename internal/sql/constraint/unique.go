@@ -206,7 +206,9 @@ func (r *rowCheck) repeatedDigests(digest string, pass, passes int) (repeated []
 	for _, rows := range shards {
 		for d := range strings.SplitSeq(strings.Join(rows, ","), ",") {
 			count[d]++
-			if count[d] == 2 && len(d) == digestChars {
+			// The digest becomes a part of a query for all shards.
+			isDigest := len(d) == digestChars && value.Word(d) == d
+			if count[d] == 2 && isDigest {
 				repeated = append(repeated, d)
 			}
 		}

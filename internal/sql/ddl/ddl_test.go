@@ -119,6 +119,7 @@ func TestDefinitionIsNoOtherStatement(t *testing.T) {
 	for text, isGenuine := range map[string]bool{
 		"CREATE TABLE `t` (\n  `a` int /*!80023 INVISIBLE */ COMMENT 'table'\n)":                     true,
 		"CREATE TABLE `t` (`a` int) /*!50100 PARTITION BY LIST (`a`) (PARTITION p VALUES IN (1)) */": true,
+		"CREATE TABLE `t` (`table_name` int COMMENT '*/5' /*!80023 INVISIBLE */)":                    true,
 		"CREATE TEMPORARY TABLE `t` (\n  `a` int\n)":                                                 true,
 		"CREATE TABLE `t` (`a` int COMMENT 'table */5') /*!50100 PARTITION BY HASH (`a`) */":         true,
 

@@ -57,6 +57,9 @@ func hasPlainHead(text string, x *parse.DDLStmt) bool {
 // VALUES reads none, but can call a stored function.
 var queryKeyword = regexp.MustCompile(`(?i)select|table|values`)
 
+// wholeQueryKeyword leaves out the parts of longer names. A word can follow a number or \N at once.
+var wholeQueryKeyword = regexp.MustCompile(`(?i)(^|[^a-z_$]|\\N)(select|table|values)([^a-z0-9_$]|$)`)
+
 // partitionValues matches the only other use of VALUES in a definition.
 var partitionValues = regexp.MustCompile(`(?i)\bvalues (less|in)\b`)
 
@@ -93,7 +96,7 @@ func mayHaveQuery(src []byte) bool {
 // skips that comment then ends it at the next */, even inside a string. The first elementsEnd bytes
 // are the columns and keys, which edits also reorder.
 func mayHideQuery(src []byte, elementsEnd int) bool {
-	if !queryKeyword.Match(partitionValues.ReplaceAll(src, nil)) {
+	if !wholeQueryKeyword.Match(partitionValues.ReplaceAll(src, nil)) {
 		return false
 	}
 	comments := parse.Comments(src, parse.Mode{MariaDB: true, Version: 1}) // this version skips them all

@@ -43,6 +43,19 @@ type Alter struct {
 // Refuse returns the error for a statement that cannot run online.
 func Refuse(reason string) error { return errcode.New(errcode.NotOnline, reason) }
 
+// CommonSettings returns the settings that each shard has reported for a schema change, or an error
+// if they differ. The settings decide how values are converted, so no shard may choose another's.
+func CommonSettings[T comparable](reported []T) (common T, _ error) {
+	for i, settings := range reported {
+		if i > 0 && settings != common {
+			return common, errcode.Refused("the shards have different defaults for sql_mode or time_zone; " +
+				"set both in the session, or make the servers' options agree")
+		}
+		common = settings
+	}
+	return common, nil
+}
+
 // ParseAlter parses and analyzes one statement. See AlterOf for the errors.
 func ParseAlter(sql string, mode parse.Mode) (*Alter, error) {
 	src := []byte(sql)
