@@ -224,7 +224,8 @@ func (s *staging) define(ctx context.Context) (*gather.Table, error) {
 		case column.Generated != "": // it can be the sharding key, or part of a unique key
 			staged.Generated = column.Generated
 		default:
-			literal, err := ins.session.ExactDefault(ctx, ins.anyShard(), ins.table.Name, column)
+			// The table is created under exact.StoreSettings.
+			literal, err := ins.session.ExactDefault(ctx, ins.anyShard(), ins.table.Name, column, true)
 			if err != nil {
 				return nil, err
 			}

@@ -59,7 +59,7 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) ([
 			if err != nil {
 				return nil, err
 			}
-			literal, err := s.ExactDefault(ctx, AnyOf(origin.Database, shards), origin.OrgTable, original)
+			literal, err := s.ExactDefault(ctx, AnyOf(origin.Database, shards), origin.OrgTable, original, false)
 			if err != nil {
 				return nil, err
 			}

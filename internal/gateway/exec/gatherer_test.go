@@ -196,6 +196,8 @@ func (f *serverSession) MayReadUncommitted(string) bool      { return false }
 func (f *serverSession) ReadsWithoutLocks(string) bool       { return false }
 
 // ExactDefault is a fake, which trusts the catalog.
-func (*serverSession) ExactDefault(_ context.Context, _ exec.ShardRef, _ string, c *catalog.Column) (string, error) {
+func (*serverSession) ExactDefault(
+	_ context.Context, _ exec.ShardRef, _ string, c *catalog.Column, _ bool,
+) (string, error) {
 	return c.DefaultSQL(), nil
 }

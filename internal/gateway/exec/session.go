@@ -83,8 +83,9 @@ type Gatherer interface {
 	Finisher(ctx context.Context, op *plan.Gather) (Finisher, error)
 	// ColumnTypes is gather.Describe on a shard.
 	ColumnTypes(ctx context.Context, sh ShardRef, query []byte) ([]gather.Column, error)
-	// ExactDefault is catalog.Column.DefaultSQL, but asks the shard if that may be inexact.
-	ExactDefault(ctx context.Context, sh ShardRef, table string, column *catalog.Column) (string, error)
+	// ExactDefault is catalog.Column.DefaultSQL, but asks the shard if that may be inexact. A
+	// TIMESTAMP is in the session's time zone, unless inUTC is true.
+	ExactDefault(ctx context.Context, sh ShardRef, table string, column *catalog.Column, inUTC bool) (string, error)
 	Catalog() *catalog.Catalog
 }
 

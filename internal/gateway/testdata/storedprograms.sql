@@ -5,6 +5,7 @@ CREATE TABLE v (id INT PRIMARY KEY) /*!999999 SHARD BY (id) */
 CREATE TABLE odd (id INT PRIMARY KEY, n INT UNIQUE, b BINARY(3) DEFAULT x'00ff80', f FLOAT NOT NULL DEFAULT 1.2345678, s VARCHAR(3) CHARACTER SET utf8mb4 DEFAULT '😀', at TIMESTAMP NOT NULL) /*!999999 SHARD BY (id) */
 CREATE TABLE timed (id INT PRIMARY KEY, k INT, s VARCHAR(3) CHARACTER SET latin1, e ENUM('a', 'b') NOT NULL, d DATE, at TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP) /*!999999 SHARD BY (id) */
 CREATE TABLE flag (id INT PRIMARY KEY, k INT, b BIT(8)) /*!999999 SHARD BY (id) */
+CREATE TABLE stamp (id INT PRIMARY KEY, k INT UNIQUE, at TIMESTAMP(3) NULL DEFAULT '2020-02-29 12:00:00.5', since TIMESTAMP NOT NULL DEFAULT '1970-01-02 00:00:01') /*!999999 SHARD BY (id) */
 CREATE TABLE clock (id INT PRIMARY KEY, c TIME, y YEAR) /*!999999 SHARD BY (id) */
 INSERT INTO flag VALUES (1, 1, 49)
 INSERT INTO timed (id, k, s) VALUES (1, 1, 'é'), (2, 1, 'é'), (3, 1, 'é'), (4, 1, 'é')
@@ -586,3 +587,19 @@ INSERT INTO clock SELECT id + 1, d, d FROM t ORDER BY id
 SET sql_mode = ''; CREATE PROCEDURE p(y YEAR) SELECT CONCAT(y), COUNT(*) FROM u
 CALL p(2020)
 CALL p(0)
+
+@section the default of a TIMESTAMP in a trigger in another time zone
+SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON stamp FOR EACH ROW SET @trace = CONCAT_WS(' ', NEW.at, NEW.since, (SELECT COUNT(*) FROM u))
+SET time_zone = '+05:30'
+INSERT INTO stamp (id) VALUES (1), (4)
+UPDATE stamp SET at = DEFAULT, k = id
+
+@section the default of a TIMESTAMP in a staged row in another time zone
+SET time_zone = '-08:00'
+INSERT INTO stamp (id, k) SELECT id, id FROM t ORDER BY id
+INSERT INTO stamp (id, k) SELECT id + 1, 1 FROM u ORDER BY id ON DUPLICATE KEY UPDATE since = VALUES(at)
+
+@section the default of a TIMESTAMP in a copy in another time zone
+SET sql_mode = ''; CREATE PROCEDURE p() BEGIN CREATE TEMPORARY TABLE copied SELECT id, at FROM stamp; INSERT INTO copied (id) VALUES (1); SELECT * FROM copied; DROP TEMPORARY TABLE copied; END
+SET time_zone = '+03:00'
+CALL p()

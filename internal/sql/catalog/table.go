@@ -320,12 +320,12 @@ func (t *Table) Versions() []*Table {
 
 // DefaultMayBeInexact reports whether the servers may store another value than Default.
 // information_schema rounds a FLOAT, replaces the characters beyond utf8mb3, and cuts off or
-// replaces binary bytes.
+// replaces binary bytes. It shows a TIMESTAMP in the time zone of another session.
 func (c *Column) DefaultMayBeInexact() bool {
 	switch {
 	case c.Default == "", c.DefaultIsExpr:
 		return false
-	case c.Kind == value.KindFloat:
+	case c.Kind == value.KindFloat, c.Base == "timestamp":
 		return strings.ContainsAny(c.Default, "123456789")
 	case c.Kind == value.KindString:
 		return strings.Contains(c.Default, "?")

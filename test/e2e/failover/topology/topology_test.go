@@ -217,6 +217,7 @@ func TestFormerPrimaryStartsFirst(t *testing.T) {
 			fx.Kill("mysqld-" + old)
 			fx.Kill("mysqld-" + current)
 			fx.restart("tablet-" + current)
+			fx.waitOutput("have not reported: "+old, "doctor")
 			fx.refused(old, "cluster", "topo", "resume")
 			fx.runbook(missing)
 			fx.Pelorus("tablet", "delete", old, "--force")
