@@ -38,7 +38,9 @@ func TestRememberedLocations(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		ks := keyspaceLayout{name: "post", vschema: indexReadVSchema, shards: []string{"-40", "40-80", "80-c0", "c0-"}}
 		var b locationFixture
-		b.fixture = newFixtureOn(t, flavor, layout{servers: 4, keyspaces: []keyspaceLayout{ks}}, func(*Config) {})
+		// Under the race detector, clearing a cache of the default size takes many seconds.
+		smallCache := func(c *Config) { c.KeyLocations = 1 << 16 }
+		b.fixture = newFixtureOn(t, flavor, layout{servers: 4, keyspaces: []keyspaceLayout{ks}}, smallCache)
 		b.meter = tally.New(t, tally.Of(b.servers...)...)
 		b.peer = b.peerGateway(t)
 		b.cache = b.gw.shared.Backend.Locations
