@@ -57,6 +57,9 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		if d, err = r.withInstant(d, s, ref, env); err != nil {
 			return nil, err
 		}
+		if exceedsBigint(d) && r.isReadAsInteger(s, ref.Span) {
+			return nil, refuse("a FLOAT beyond the range of BIGINT that is used as an integer")
+		}
 		d = r.inContext(d, s, ref.Span, env.showsItems)
 		place, err := r.placeOf(d, s, ref, env)
 		if err != nil {
@@ -237,6 +240,15 @@ func overflowsIfNegated(d datum) bool {
 	n, err := strconv.ParseInt(string(d.data), 10, 64)
 	isNumber := !d.isNull() && d.typ != nil && isInteger(d.typ)
 	return isNumber && (err != nil || n == math.MinInt64)
+}
+
+// exceedsBigint reports whether d is a FLOAT that a server does not clamp as it clamps a constant.
+func exceedsBigint(d datum) bool {
+	if d.isNull() || d.typ == nil || d.typ.Kind != value.KindFloat {
+		return false
+	}
+	f, _ := strconv.ParseFloat(string(d.data), 64) // a server has printed it
+	return math.Abs(f) >= math.MaxInt64
 }
 
 func isNegated(tree parse.Statement, at parse.Span) bool {

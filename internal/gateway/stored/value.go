@@ -135,6 +135,9 @@ func (d datum) literal(use program.Use, column *catalog.Type, mariaDB bool) (sql
 		sql = d.hex("_binary")
 	default: // unlike a literal, this overrides the collation of a column, as a variable does
 		sql = "CAST(" + d.hex("_binary") + " AS BINARY)"
+		if mariaDB { // it would divide the result of CAST to only four decimals
+			sql = "CONCAT(" + sql + ")"
+		}
 	}
 	return sql, true, err
 }

@@ -603,3 +603,11 @@ INSERT INTO stamp (id, k) SELECT id + 1, 1 FROM u ORDER BY id ON DUPLICATE KEY U
 SET sql_mode = ''; CREATE PROCEDURE p() BEGIN CREATE TEMPORARY TABLE copied SELECT id, at FROM stamp; INSERT INTO copied (id) VALUES (1); SELECT * FROM copied; DROP TEMPORARY TABLE copied; END
 SET time_zone = '+03:00'
 CALL p()
+
+@section a quotient of a binary string
+SET sql_mode = ''; CREATE PROCEDURE p(x BLOB) SELECT CONCAT(x / 3), CONCAT(IFNULL(x, x) / 3), COUNT(*) FROM u
+CALL p('10')
+
+@section refused FLOAT beyond BIGINT
+SET sql_mode = ''; CREATE PROCEDURE p(x FLOAT) SELECT HEX(x), COUNT(*) FROM u
+CALL p(3e20)

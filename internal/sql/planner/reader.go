@@ -121,6 +121,9 @@ func (f readerFinder) mark(reader plan.Reader, operands ...parse.Expr) {
 // visit marks the operands of e, whose own reader is known.
 func (f readerFinder) visit(e parse.Expr) {
 	own := f.readers[e]
+	if f.changesIfConstant(e, own) {
+		return
+	}
 	f.markOperands(e, func(reader plan.Reader, operands ...parse.Expr) {
 		if len(operands) == 0 { // a function without arguments
 			return
@@ -144,6 +147,32 @@ func (f readerFinder) visit(e parse.Expr) {
 	if chosen := chosenOperands(e); !isPlus && !mixesAddresses(chosen, f.typeOf) {
 		f.mark(own, chosen...)
 	}
+}
+
+// changesIfConstant reports whether a server is known to read e in another way once it is constant,
+// although both e and its reader are listed.
+func (f readerFinder) changesIfConstant(e parse.Expr, own plan.Reader) bool {
+	call, _ := e.(*parse.FuncCall)
+	if !f.b.env.Mode.MariaDB {
+		// JSON keeps the type of a binary string, which depends on the length of the column.
+		return own == plan.ReadAsElement && call != nil && call.CastType == "BINARY"
+	}
+	chosen := chosenOperands(e)
+	switch own {
+	case plan.ReadAsDate: // only a constant string gives the result its own number of decimals
+		return slices.ContainsFunc(chosen, func(operand parse.Expr) bool {
+			lit, ok := semantics.Unparen(operand).(*parse.Literal)
+			return ok && lit.Kind == parse.LitString
+		})
+	case plan.ReadBesideNumber: // a choice has the text of a member, and not its number
+		return slices.ContainsFunc(chosen, func(operand parse.Expr) bool {
+			t := f.typeOf(semantics.Unparen(operand))
+			return t != nil && (t.Kind == value.KindEnum || t.Kind == value.KindSet)
+		})
+	case plan.ReadAsString: // the result is cut to a length that leaves no room for escapes
+		return call != nil && slices.Contains(readersOfArguments[call.Name], plan.ReadAsElement)
+	}
+	return false
 }
 
 // markCompared marks operands that are compared with each other. Their reader is general unless one

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/internal/move/objectdef"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourcecheck"
 	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
@@ -43,6 +44,12 @@ func (r Requests) registerCode(
 		objects, err := objectdef.Read(ctx, conn, name)
 		if err != nil {
 			return fmt.Errorf("read the views and stored code of database %s on the source: %w", name, err)
+		}
+		// An earlier import can have left these definers. Their objects are checked under one name.
+		for i, o := range objects {
+			if external.IsSubstitute(o.GetDefiner()) {
+				objects[i] = stored.Destination{}.Translate(o, external.SubstitutePrefix+"@%")
+			}
 		}
 		database := coderegistry.Database{Name: name, DBName: name, OnSource: true}
 		if err := coderegistry.RegisterObjects(ctx, r.Topo, database, objects); err != nil {

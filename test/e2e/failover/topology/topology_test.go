@@ -217,7 +217,12 @@ func TestFormerPrimaryStartsFirst(t *testing.T) {
 			fx.Kill("mysqld-" + old)
 			fx.Kill("mysqld-" + current)
 			fx.restart("tablet-" + current)
-			fx.waitOutput("have not reported: "+old, "doctor")
+			fx.WaitFor("the report of "+current, func() error {
+				if _, err := fx.Try("cluster", "topo", "resume"); err != nil && !strings.Contains(err.Error(), old) {
+					return err
+				}
+				return nil
+			})
 			fx.refused(old, "cluster", "topo", "resume")
 			fx.runbook(missing)
 			fx.Pelorus("tablet", "delete", old, "--force")
