@@ -611,10 +611,8 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Te
 	case isDocument(p.Unit, e):
 		selected.Bytes = -1 // modifier.query sets the position when all items are known
 		selected.IsDocument = !p.b.env.Mode.MariaDB
-		// MariaDB underestimates the length of a document that JSON_SET extends, and the derived
-		// table of modifier.query would cut it off. The spaces only widen the type.
 		if p.b.env.Mode.MariaDB {
-			text = plan.Wrap("CONCAT(", text, ", COALESCE('', SPACE(65536)))")
+			text = widened(text)
 		}
 		p.items = append(p.items, text)
 	case needs.precise && class != semantics.Text && isRepeatable:
@@ -622,10 +620,16 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Te
 		selected.Precise = selected.At + 1
 		p.items = append(p.items, text, plan.Wrap("", text, " * 1.000000000000000000"))
 	default:
-		p.items = append(p.items, text)
 		if class == semantics.Unknown || class == semantics.Text {
 			selected.Bytes = -1
+			mayBeCut := p.b.env.Mode.MariaDB && p.extendsDocument(e)
+			if mayBeCut && class == semantics.Unknown {
+				p.refuse("this function of a modified JSON document")
+			} else if mayBeCut {
+				text = widened(text)
+			}
 		}
+		p.items = append(p.items, text)
 	}
 	if needs.double {
 		selected.Double = len(p.items)
@@ -637,6 +641,22 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Te
 	}
 	p.out.Values = append(p.out.Values, selected)
 	return plan.TableText(len(p.out.Values) - 1)
+}
+
+// widened returns a string with a longer type. MariaDB underestimates the length of a document that
+// JSON_SET extends, and the derived table of modifier.query would cut it off.
+func widened(text *plan.Text) *plan.Text {
+	return plan.Wrap("CONCAT(", text, ", COALESCE('', SPACE(65536)))")
+}
+
+// extendsDocument reports whether e has a function that adds values to a JSON document.
+func (p *assignmentPlanner) extendsDocument(e parse.Expr) (found bool) {
+	p.b.walk(e, func(n parse.Node) bool {
+		call, ok := n.(*parse.FuncCall)
+		found = found || ok && slices.Contains(readersOfArguments[call.Name], plan.ReadAsElement)
+		return !found
+	})
+	return found
 }
 
 // mayBeAltered reports whether e may be a string that does not fit its own type, so that the
