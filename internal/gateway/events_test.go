@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // dialHome returns a session that has selected the shard of a compact database.
@@ -38,6 +39,7 @@ func TestEvents(t *testing.T) {
 		t.Run("privileges", b.eventPrivileges)
 		t.Run("tenant's call", b.tenantCannotUseQueue)
 		t.Run("stale catalog", b.eventAfterUnseenDDL)
+		t.Run("without etcd", b.eventWithoutEtcd)
 		t.Run("forged code", b.forgedCode)
 		t.Run("honest code", b.honestCode)
 	})
@@ -77,6 +79,26 @@ func (b *fixture) eventsRunOnce(t *testing.T) {
 		return len(rows) == 2
 	})
 	expectAll(t, c, "DROP EVENT tick", fmt.Sprint("SELECT COUNT(*) FROM log => ", events+1))
+}
+
+// eventWithoutEtcd checks that no statement succeeds whose code gateways would then refuse to run.
+func (b *fixture) eventWithoutEtcd(t *testing.T) {
+	link := &partition{Store: b.topo.Store}
+	peer := b.peerGatewayOn(t, b.gw.cfg, topo.New(link))
+	c := peer.dial(t, "app")
+	mustExec(t, c, "CREATE EVENT cut"+soon+"ON COMPLETION PRESERVE DISABLE DO "+
+		"INSERT INTO log (name, what) SELECT 'cut', COUNT(*) FROM item")
+	const enable = "ALTER EVENT cut" + soon + "ENABLE"
+	link.set(true)
+	for _, sql := range []string{enable, "CREATE PROCEDURE cut() SELECT COUNT(*) FROM item"} {
+		if _, err := c.Exec(t.Context(), sql); !strings.Contains(fmt.Sprint(err), "cannot register") {
+			t.Errorf("%s without etcd returned %v", sql, err)
+		}
+	}
+	mustExec(t, c, "ALTER EVENT cut DISABLE")
+	link.set(false)
+	mustExec(t, c, enable)
+	b.awaitLog(t, "cut", "2")
 }
 
 func (b *fixture) eventSettings(t *testing.T) {

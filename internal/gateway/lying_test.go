@@ -156,6 +156,7 @@ func TestLyingServer(t *testing.T) {
 			})
 		}
 		t.Run("default for a trigger", func(t *testing.T) { f.defaultForTrigger(t, l) })
+		t.Run("sql_mode", func(t *testing.T) { f.falseSQLMode(t, l) })
 		if flavor == servers.MySQL {
 			t.Run("flavor", func(t *testing.T) { f.otherFlavor(t, l) })
 		}
@@ -188,6 +189,24 @@ func (f forger) defaultForTrigger(t *testing.T, l *liar) {
 		expectAll(t, f.dial(t, "app"), "0 INSERT INTO near.t (id) VALUES (1)")
 		expectAll(t, f.server, "SELECT COUNT(*) FROM near.log WHERE n = 77 => 0")
 	}
+}
+
+// falseSQLMode has the server change the mode that the session will use on the other one.
+func (f forger) falseSQLMode(t *testing.T, l *liar) {
+	defer l.tell("", "")
+	for lie, sql := range map[string]string{
+		"STRICT_ALL_TABLES,NO_BACKSLASH_ESCAPES": "SET sql_mode = CONCAT('STRICT_', 'ALL_TABLES')",
+		"NO_ZERO_DATE":                           "SET sql_mode = 'STRICT_ALL_TABLES'",
+	} {
+		c := f.dial(t, "tools")
+		l.tell("STRICT_ALL_TABLES", lie)
+		if _, err := c.Exec(t.Context(), sql); err == nil {
+			t.Errorf("%s has accepted the mode %s", sql, lie)
+		}
+	}
+	l.tell("", "")
+	expectAll(t, f.dial(t, "tools"), "SET @mode = 'no_backslash_escapes'", "SET sql_mode = @mode",
+		"SELECT @@sql_mode => NO_BACKSLASH_ESCAPES")
 }
 
 // otherFlavor hides a statement in a comment that only MariaDB executes, and claims to be MariaDB.

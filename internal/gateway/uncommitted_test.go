@@ -36,6 +36,26 @@ func TestReadUncommitted(t *testing.T) {
 	})
 }
 
+// TestDefaultSyntax checks that a gateway uses no server which would read a statement differently.
+func TestDefaultSyntax(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		keyspaces := []keyspaceLayout{{"app", `{"sharded": true}`, []string{"-80", "80-"}}}
+		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: keyspaces}, func(*Config) {})
+		mustExec(t, b.dial(t, "app"), "CREATE TABLE path (name varchar(9) PRIMARY KEY) SHARD BY (name)")
+		for i := range b.servers {
+			server := b.direct(t, i, "")
+			run(t, server, "SET GLOBAL sql_mode = 'NO_BACKSLASH_ESCAPES'")
+			defer run(t, server, "SET GLOBAL sql_mode = DEFAULT")
+		}
+		// The gateway would choose the shard for a tab, and the server would store a backslash.
+		runOrRefuse(t, b.peerGateway(t).dial(t, ""), `INSERT INTO app.path VALUES ('C:\tmp') => default sql_mode`)
+		for i := range b.servers {
+			expect(t, b.direct(t, i, ""), "SELECT COUNT(*) FROM app.path", "0")
+		}
+	})
+}
+
 // TestRefusedSettings checks that a SET statement which a connection refuses inside a transaction
 // changes neither the session's settings nor those of its other connections.
 func TestRefusedSettings(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 // Format numbers the stored formats that all releases in the file RELEASES share. It grows with
 // each new oldest release. The version cannot serve for this, because the builds before and after
 // a change of format can have the same one.
-const Format = 14
+const Format = 15
 
 const formatSeparator = " format "
 

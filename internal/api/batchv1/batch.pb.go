@@ -233,7 +233,9 @@ type Statement struct {
 	// scan identifies the table and the order of its key. A Position means nothing for another.
 	Scan *string `protobuf:"bytes,8,opt,name=scan" json:"scan,omitempty"`
 	// limit is the number of rows in a batch. If it is 0, the size follows the time that batches take.
-	Limit         *uint64 `protobuf:"varint,9,opt,name=limit" json:"limit,omitempty"`
+	Limit *uint64 `protobuf:"varint,9,opt,name=limit" json:"limit,omitempty"`
+	// position_key is random, and authenticates the positions that the shards store. No shard gets it.
+	PositionKey   []byte `protobuf:"bytes,10,opt,name=position_key,json=positionKey" json:"position_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -329,6 +331,13 @@ func (x *Statement) GetLimit() uint64 {
 		return *x.Limit
 	}
 	return 0
+}
+
+func (x *Statement) GetPositionKey() []byte {
+	if x != nil {
+		return x.PositionKey
+	}
+	return nil
 }
 
 // Position says which rows are done. Each key has an SQL literal for each column.
@@ -444,7 +453,7 @@ const file_pelorus_batch_v1_batch_proto_rawDesc = "" +
 	"\aStarted\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\"'\n" +
 	"\tInterrupt\x12\x1a\n" +
-	"\bworkflow\x18\x01 \x01(\tR\bworkflow\"\xf4\x01\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflow\"\x97\x02\n" +
 	"\tStatement\x12\x10\n" +
 	"\x03sql\x18\x01 \x01(\fR\x03sql\x12\x1a\n" +
 	"\bsettings\x18\x02 \x01(\fR\bsettings\x12)\n" +
@@ -456,7 +465,9 @@ const file_pelorus_batch_v1_batch_proto_rawDesc = "" +
 	"\n" +
 	"account_id\x18\a \x01(\x04R\taccountId\x12\x12\n" +
 	"\x04scan\x18\b \x01(\tR\x04scan\x12\x14\n" +
-	"\x05limit\x18\t \x01(\x04R\x05limit\"\xc6\x01\n" +
+	"\x05limit\x18\t \x01(\x04R\x05limit\x12!\n" +
+	"\fposition_key\x18\n" +
+	" \x01(\fR\vpositionKey\"\xc6\x01\n" +
 	"\bPosition\x12\x18\n" +
 	"\abatches\x18\x01 \x01(\x04R\abatches\x12\x14\n" +
 	"\x05after\x18\x02 \x03(\fR\x05after\x12\x12\n" +

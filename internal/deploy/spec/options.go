@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // An option is one line, and neither a [group] nor an !include.
@@ -120,6 +121,10 @@ func (s *Spec) checkServerOptions() error {
 		isLowestLevel := strings.EqualFold(value, flavor.ReadUncommitted) || value == "off" // its number is 0
 		if name == "transaction_isolation" && isLowestLevel {
 			return s.Errorf(path, "%s must be READ-COMMITTED or higher: atomic commits depend on it", name)
+		}
+		if name == "sql_mode" && parse.ChangesSyntax(strings.Trim(value, `'"`)) {
+			return s.Errorf(path, "%s must not have or imply %s: gateways read statements without those modes, "+
+				"unless a session sets them", name, parse.SyntaxModes)
 		}
 		if name == "keyring_dir" && !strings.HasPrefix(value, "/") {
 			return s.Errorf(path, "%s must be the absolute path of a directory that every host has", name)

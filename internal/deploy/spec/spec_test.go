@@ -58,6 +58,7 @@ func TestErrorsNameTheLine(t *testing.T) {
 		{"8.0", "8.0.33", "line 1: server_version"},
 		{"server_version: 8.0", "server_options: [loose-binlog-ignore-db=blog]", "remove binlog_ignore_db"},
 		{"server_version: 8.0", "server_options: [skip-grant-tables]", "must be OFF"},
+		{"server_version: 8.0", `server_options: ["sql-mode = 'TRADITIONAL,ANSI'"]`, "must not have or imply"},
 		{"server_version: 8.0", "server_options: [transaction-isolation=READ-UNCOMMITTED]", "or higher"},
 		{"server_version: 8.0", "server_options: [binlog-rows-query-log-events = 0]", "options[0]"},
 		{"server_version: 8.0", "server_options: [loose_innodb_native_foreign_keys = OFF]", "options[0]"},

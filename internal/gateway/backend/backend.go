@@ -566,6 +566,9 @@ func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
 	if isRefusal(err) {
 		return err
 	}
+	if errors.Is(err, pool.ErrDefaultMode) {
+		return errcode.Refused("cannot use the server of %s: %v", ep, pool.ErrDefaultMode)
+	}
 	if busy := BusyError(ep, err); busy != nil {
 		return busy
 	}

@@ -42,7 +42,7 @@ func checkSettings(sh *discovery.Shard, settings *pool.Settings) error {
 // sourceLoginError explains a refused login. No agent is about to repair it, and the client must
 // not take it for its own.
 func sourceLoginError(ep *discovery.Endpoint, err error) error {
-	isMisconfigured := errors.Is(err, external.ErrSealed) || errors.Is(err, pool.ErrSourceMode) ||
+	isMisconfigured := errors.Is(err, external.ErrSealed) || errors.Is(err, pool.ErrDefaultMode) ||
 		errors.Is(err, external.ErrNoAccount)
 	if !errno.IsLoginDenied(err) && !isMisconfigured {
 		return err

@@ -3,6 +3,7 @@ package batched
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -49,6 +50,7 @@ func Describe(s *batchdml.Statement, rows uint64, warning string) *show.Result {
 func Submit(
 	c *meta.Client, sealer rowdata.Sealer, checked *batchdml.Statement, rows uint64, statement *batchv1.Statement,
 ) (string, error) {
+	statement.PositionKey = []byte(rand.Text())
 	plain, err := proto.Marshal(statement)
 	if err != nil {
 		return "", err

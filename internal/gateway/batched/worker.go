@@ -99,7 +99,7 @@ func (w *Worker) run(ctx context.Context, from *batchv1.Position, loss string) (
 	next.Batches = new(from.GetBatches() + 1)
 	next.AffectedRows = new(from.GetAffectedRows() + ok.Affected)
 	next.Warnings = new(from.GetWarnings() + uint64(ok.Warnings))
-	w.Link.Position.Progress = batchdml.Encode(next)
+	w.Link.Position.Progress = batchdml.Encode(next, w.Statement.GetPositionKey())
 	return next, w.Conn.ExecAll(ctx, "COMMIT")
 }
 

@@ -12,7 +12,6 @@ package ddl
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -156,8 +155,7 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 	if err := r.checkNewCode(q); err != nil {
 		return Outcome{}, err
 	}
-	// Most code never needs its record, and DDL in a compact database works without etcd.
-	if err := r.register(q); errors.Is(err, coderegistry.ErrBodyInDoubt) {
+	if err := r.register(q); err != nil && r.needsRecord(q) {
 		return Outcome{}, err
 	} else if err != nil {
 		r.addConditions("Warning", err)

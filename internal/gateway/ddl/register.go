@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -27,6 +28,18 @@ const (
 	// recordBytes is about what a record of package coderegistry takes in etcd.
 	recordBytes = 512
 )
+
+// needsRecord reports whether q must fail if register does. Otherwise that is only a warning, so that
+// DDL in a compact database works without etcd. Most code there never needs its record.
+func (r *Runner) needsRecord(q Statement) bool {
+	x := sqlddl.Of(q.Tree)
+	// Gateways may run the event, by the schedule in its record, and no client would see them refuse.
+	// Any event must be easy to stop, however.
+	if x.Verb == "ALTER" && x.Object == stored.Event {
+		return !coderegistry.DisablesEvent(x)
+	}
+	return constraint.Applies(r.checkedDatabase(q))
+}
 
 // register records the view or stored code that q defines, so that it may reach other shards.
 func (r *Runner) register(q Statement) error {
@@ -47,8 +60,8 @@ func (r *Runner) register(q Statement) error {
 		return errcode.Wrap(errcode.RefusedByState, err, "cannot alter event "+x.Name.Name.Name)
 	}
 	if err != nil {
-		return errcode.Refused("cannot register the %s, which therefore cannot reach other shards: %v; "+
-			"repeat its definition later", strings.ToLower(x.Object), err)
+		return errcode.Refused("cannot register the %s, which it needs to reach other shards: %v; "+
+			"repeat the statement later", strings.ToLower(x.Object), err)
 	}
 	return nil
 }
@@ -161,8 +174,8 @@ func (r *Runner) registerRenames(x *parse.DDLStmt) error {
 	defer cancel()
 	// The copy suffices, and so the rename of a table without triggers does not depend on etcd.
 	if err := r.cfg.Code.Copy().RegisterRenames(ctx, r.meta.Topo, renames); err != nil {
-		return errcode.Refused("cannot register the renamed views and triggers, which therefore cannot reach "+
-			"other shards: %v; repeat their definitions later", err)
+		return errcode.Refused("cannot register the renamed views and triggers, which they need to reach "+
+			"other shards: %v; if the rename has succeeded, repeat their definitions later", err)
 	}
 	return nil
 }

@@ -2,10 +2,7 @@ package pool
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -76,24 +73,6 @@ func (p *Pool) sharesSourceAccount(a, b *Identity) bool {
 	first, firstErr := p.cfg.External.Login(a)
 	second, secondErr := p.cfg.External.Login(b)
 	return firstErr == nil && secondErr == nil && first.User == second.User
-}
-
-// ErrSourceMode means that the source's default sql_mode changes how it divides text into tokens.
-// The gateway would see other names in a statement than the source.
-var ErrSourceMode = errors.New("its default sql_mode has ANSI_QUOTES or NO_BACKSLASH_ESCAPES; remove that, " +
-	"and have the applications set it for their sessions")
-
-// checkMode fails with ErrSourceMode. It must precede the settings of a new connection.
-func (c *Conn) checkMode(ctx context.Context) error {
-	var modes []string
-	const query = "SELECT CAST(@@SESSION.sql_mode AS BINARY) LIMIT 1"
-	if err := c.EachRow(ctx, query, func(row []string) { modes = strings.Split(row[0], ",") }); err != nil {
-		return fmt.Errorf("read sql_mode on %s: %w", c.pool.Addr(), err)
-	}
-	if slices.Contains(modes, "ANSI_QUOTES") || slices.Contains(modes, "NO_BACKSLASH_ESCAPES") {
-		return ErrSourceMode
-	}
-	return nil
 }
 
 // ExecSettings runs the SET statement sql. If the source of an import is too old for that, it runs

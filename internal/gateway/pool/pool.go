@@ -437,11 +437,9 @@ func (p *Pool) dial(ctx context.Context, l *lane, state *claim, priority capacit
 	if err != nil {
 		return nil, err
 	}
-	if p.IsExternal() {
-		if err := c.checkMode(ctx); err != nil {
-			c.Discard()
-			return nil, err
-		}
+	if err := c.checkMode(ctx); err != nil {
+		c.Discard()
+		return nil, err
 	}
 	hasSettings := state.Settings != nil || c.ReadOnly() || c.defaultLevel != ""
 	if hasSettings || c.waitsForClients() || p.IsExternal() {

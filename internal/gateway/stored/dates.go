@@ -46,9 +46,10 @@ func (r *Runner) withDateType(d datum, c place) (datum, error) {
 	}
 	forbidsZero, forbidsZeroPart := dialect.HasMode("NO_ZERO_DATE"), dialect.HasMode("NO_ZERO_IN_DATE")
 	text := string(d.data)
+	isZero := strings.Trim(text, "0-:. ") == ""
 	var hasConstant bool
 	switch {
-	case strings.Trim(text, "0-:. ") == "":
+	case isZero:
 		hasConstant = !forbidsZero
 	// For a zero date with a time, a server applies one mode to a string and the other to a column.
 	case strings.HasPrefix(text, "0000-00-00"):
@@ -71,8 +72,63 @@ func (r *Runner) withDateType(d datum, c place) (datum, error) {
 		return datum{data: fmt.Appendf(nil, "CAST('%s' AS DATETIME(%d))", text, d.typ.Scale)}, nil
 	case c.sql != nil && r.ignoresDateType(c):
 		return d, nil
+	case c.sql != nil && isZero && !r.mariaDB:
+		return dayZero(d.typ, c)
 	}
 	return d, errIrregularDate()
+}
+
+// dayZero returns an expression for the zero date of a type under MySQL's NO_ZERO_DATE, which is a
+// part of its default mode. FROM_DAYS(0) is that date for a caller that accepts one, and NULL for
+// any other, whereas a column gives it to both. dayZero fails unless the caller is known to accept it.
+func dayZero(t *catalog.Type, c place) (datum, error) {
+	const date = "FROM_DAYS(0)"
+	if isArgument(c.sql.Tree, c.at, constructsJSON) && t.Kind == value.KindDateTime {
+		return datum{data: []byte("COALESCE(" + date + ", CAST(NULL AS DATETIME))")}, nil
+	}
+	// These have the same result for the zero DATE and the zero DATETIME.
+	acceptsZero := func(function string, position int) bool {
+		switch function {
+		case "YEAR", "MONTH", "DAY", "DAYOFMONTH", "HOUR", "MINUTE", "SECOND", "TO_DAYS", "DATEDIFF", "TIMESTAMPDIFF":
+			return true
+		case "DATE_FORMAT":
+			return position == 0
+		case "UNIX_TIMESTAMP": // its result has the decimals of its argument
+			return t.Scale == 0
+		}
+		return constructsJSON(function, position)
+	}
+	if isArgument(c.sql.Tree, c.at, acceptsZero) || isComparedAsDate(c.sql, c.at) {
+		return datum{data: []byte(date)}, nil
+	}
+	return datum{}, errIrregularDate()
+}
+
+// isComparedAsDate reports whether the expression at a place is compared only with values for which
+// a DATE is as good as a DATETIME. That is not so for JSON, for example.
+func isComparedAsDate(s *program.SQL, at parse.Span) bool {
+	var operands []parse.Expr
+	switch x := parentOf(s.Tree, at).(type) {
+	case *parse.Binary:
+		if isComparison(x) {
+			operands = []parse.Expr{x.Left, x.Right}
+		}
+	case *parse.Between:
+		operands = []parse.Expr{x.Expr, x.Low, x.High}
+	}
+	isInDoubt := func(e parse.Expr) bool {
+		if v := variableAt(s, e); v != nil {
+			return v.Type == nil || !hasDate(v.Type)
+		}
+		switch x := semantics.Unparen(e).(type) {
+		case *parse.Literal:
+			return false
+		case *parse.FuncCall:
+			return !slices.Contains([]string{"NOW", "CURRENT_TIMESTAMP", "UTC_TIMESTAMP", "CURDATE", "CURRENT_DATE"}, x.Name)
+		}
+		return true
+	}
+	return operands != nil && !slices.ContainsFunc(operands, isInDoubt)
 }
 
 func errIrregularDate() error {

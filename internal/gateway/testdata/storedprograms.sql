@@ -7,6 +7,7 @@ CREATE TABLE timed (id INT PRIMARY KEY, k INT, s VARCHAR(3) CHARACTER SET latin1
 CREATE TABLE flag (id INT PRIMARY KEY, k INT, b BIT(8)) /*!999999 SHARD BY (id) */
 CREATE TABLE stamp (id INT PRIMARY KEY, k INT UNIQUE, at TIMESTAMP(3) NULL DEFAULT '2020-02-29 12:00:00.5', since TIMESTAMP NOT NULL DEFAULT '1970-01-02 00:00:01') /*!999999 SHARD BY (id) */
 CREATE TABLE clock (id INT PRIMARY KEY, c TIME, y YEAR) /*!999999 SHARD BY (id) */
+CREATE TABLE dated (id INT PRIMARY KEY, k INT, d DATE, dt DATETIME(3), at TIMESTAMP NULL) /*!999999 SHARD BY (id) */
 INSERT INTO flag VALUES (1, 1, 49)
 INSERT INTO timed (id, k, s) VALUES (1, 1, 'é'), (2, 1, 'é'), (3, 1, 'é'), (4, 1, 'é')
 INSERT INTO t VALUES (1, 1, 65, '["é"]', '2020-02-29'), (4, 2, 1023, 'null', NULL), (6, 2, NULL, NULL, NULL)
@@ -554,6 +555,42 @@ SET sql_mode = ''
 UPDATE t SET d = '0000-00-00' WHERE id = 1
 UPDATE t SET d = '2020-00-01' WHERE id = 1
 UPDATE t SET d = NULL WHERE id = 1
+
+@section a zero DATE in a strict audit trigger
+@mysql SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g AFTER UPDATE ON dated FOR EACH ROW BEGIN DELETE FROM u WHERE k < 0; IF OLD.d <> NEW.d OR NOT OLD.d <=> NEW.d THEN INSERT INTO v SELECT COUNT(*) + 1 FROM v; END IF; SET @trace = CONCAT_WS(' ', OLD.d = NEW.d, OLD.d < NEW.d, NEW.d >= NOW(), OLD.d > '2020-01-01', OLD.d BETWEEN NEW.d AND CURDATE(), OLD.d = OLD.dt, YEAR(OLD.d), MONTH(OLD.d), DAY(OLD.d), HOUR(OLD.d), MINUTE(OLD.d), SECOND(OLD.d), TO_DAYS(OLD.d), DATEDIFF(NEW.d, OLD.d), TIMESTAMPDIFF(DAY, OLD.d, NEW.d), DATE_FORMAT(OLD.d, '%Y/%m/%d %H:%i:%s.%f'), UNIX_TIMESTAMP(OLD.d), JSON_OBJECT('old', OLD.d), JSON_ARRAY(NEW.d), IFNULL(OLD.d, '') <> IFNULL(NEW.d, '')); END
+SET sql_mode = ''
+INSERT INTO dated VALUES (1, 0, 0, 0, 0)
+UPDATE dated SET k = 1
+UPDATE dated SET d = NULL
+UPDATE dated SET d = 0
+UPDATE dated SET d = '2020-02-29 12:00:00'
+UPDATE dated SET d = 0
+SET sql_mode = 'TRADITIONAL'
+UPDATE dated SET k = 2
+
+@section a zero DATETIME in a strict audit trigger
+@mysql SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g AFTER UPDATE ON dated FOR EACH ROW BEGIN DELETE FROM u WHERE k < 0; IF OLD.dt <> NEW.dt OR NOT OLD.dt <=> NEW.dt THEN INSERT INTO v SELECT COUNT(*) + 1 FROM v; END IF; SET @trace = CONCAT_WS(' ', OLD.dt = NEW.dt, OLD.dt < NEW.dt, NEW.dt >= NOW(), OLD.dt > '2020-01-01', OLD.dt BETWEEN NEW.dt AND CURDATE(), OLD.dt = OLD.d, YEAR(OLD.dt), MONTH(OLD.dt), DAY(OLD.dt), HOUR(OLD.dt), MINUTE(OLD.dt), SECOND(OLD.dt), TO_DAYS(OLD.dt), DATEDIFF(NEW.dt, OLD.dt), TIMESTAMPDIFF(DAY, OLD.dt, NEW.dt), DATE_FORMAT(OLD.dt, '%Y/%m/%d %H:%i:%s.%f'), JSON_OBJECT('old', OLD.dt), JSON_ARRAY(NEW.dt), IFNULL(OLD.dt, '') <> IFNULL(NEW.dt, '')); END
+SET sql_mode = ''
+INSERT INTO dated VALUES (1, 0, 0, 0, 0)
+UPDATE dated SET k = 1
+UPDATE dated SET dt = NULL
+UPDATE dated SET dt = 0
+UPDATE dated SET dt = '2020-02-29 12:00:00'
+UPDATE dated SET dt = 0
+SET sql_mode = 'TRADITIONAL'
+UPDATE dated SET k = 2
+
+@section a zero TIMESTAMP in a strict audit trigger
+@mysql SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g AFTER UPDATE ON dated FOR EACH ROW BEGIN DELETE FROM u WHERE k < 0; IF OLD.at <> NEW.at OR NOT OLD.at <=> NEW.at THEN INSERT INTO v SELECT COUNT(*) + 1 FROM v; END IF; SET @trace = CONCAT_WS(' ', OLD.at = NEW.at, OLD.at < NEW.at, NEW.at >= NOW(), OLD.at > '2020-01-01', OLD.at BETWEEN NEW.at AND CURDATE(), OLD.at = OLD.d, YEAR(OLD.at), MONTH(OLD.at), DAY(OLD.at), HOUR(OLD.at), MINUTE(OLD.at), SECOND(OLD.at), TO_DAYS(OLD.at), DATEDIFF(NEW.at, OLD.at), TIMESTAMPDIFF(DAY, OLD.at, NEW.at), DATE_FORMAT(OLD.at, '%Y/%m/%d %H:%i:%s.%f'), UNIX_TIMESTAMP(OLD.at), JSON_OBJECT('old', OLD.at), JSON_ARRAY(NEW.at), IFNULL(OLD.at, '') <> IFNULL(NEW.at, '')); END
+SET sql_mode = ''
+INSERT INTO dated VALUES (1, 0, 0, 0, 0)
+UPDATE dated SET k = 1
+UPDATE dated SET at = NULL
+UPDATE dated SET at = 0
+UPDATE dated SET at = '2020-02-29 12:00:00'
+UPDATE dated SET at = 0
+SET sql_mode = 'TRADITIONAL'
+UPDATE dated SET k = 2
 
 @section refused choice of a zero date in a strict trigger
 SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g AFTER UPDATE ON t FOR EACH ROW SET @trace = CONCAT(COALESCE(OLD.d, NOW()), (SELECT COUNT(*) FROM u))

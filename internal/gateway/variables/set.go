@@ -1,6 +1,7 @@
 package variables
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -27,6 +28,13 @@ import (
 // Set runs a SET statement. It validates new settings by applying them to a server connection, and
 // returns the server's error if they are rejected.
 func (v *Variables) Set(snap *discovery.Snapshot, st *parse.SetStmt, sql []byte) error {
+	// The name can be in any constant, from which a server may then compute the mode.
+	v.mayDropEscapes = v.mayDropEscapes || bytes.Contains(bytes.ToUpper(sql), []byte(noBackslashEscapes))
+	return v.set(snap, st, sql)
+}
+
+// set is Set for a statement that need not be the client's.
+func (v *Variables) set(snap *discovery.Snapshot, st *parse.SetStmt, sql []byte) error {
 	switch st.Special {
 	case "":
 	case "NAMES", "CHARACTER SET":
@@ -318,6 +326,9 @@ func (v *Variables) applySettings(next *SystemVars) error {
 	}
 	mode := v.back.Mode
 	if modeChanged {
+		if err := v.checkReportedMode(next.Value("sql_mode"), sqlMode); err != nil {
+			return err
+		}
 		mode = mode.WithSQLMode(sqlMode)
 		// One server has said what DEFAULT means. If that changes how text is read, all must agree.
 		if next.Value("sql_mode") != "" || mode != mode.WithSQLMode("") {
@@ -333,6 +344,31 @@ func (v *Variables) applySettings(next *SystemVars) error {
 	}
 	v.system = *next
 	v.back.Mode = mode
+	return nil
+}
+
+const noBackslashEscapes = "NO_BACKSLASH_ESCAPES"
+
+// checkReportedMode limits what one server can make of the sql_mode that all others will get.
+// assigned is the SQL text of the value, and reported is what that server has read back.
+func (v *Variables) checkReportedMode(assigned, reported string) error {
+	// Many drivers always escape with backslashes. This flag would turn their strings into code.
+	v.mayDropEscapes = v.mayDropEscapes || v.back.Mode.NoBackslashEscapes
+	if v.back.Mode.WithSQLMode(reported).NoBackslashEscapes && !v.mayDropEscapes {
+		return errcode.New(errcode.SettingRefused, "an sql_mode with "+noBackslashEscapes+" that a server has computed",
+			"name that mode in the SET statement")
+	}
+	if !strings.HasSuffix(assigned, "'") {
+		return nil
+	}
+	// A server adds the flags that others imply, but removes none.
+	flags := strings.Split(reported, ",")
+	for flag := range strings.SplitSeq(strings.ToUpper(rewrite.Unquote(assigned, v.back.Mode)), ",") {
+		isStrict := flag == "TRADITIONAL" || flag == "STRICT_TRANS_TABLES" || flag == "STRICT_ALL_TABLES"
+		if isStrict && !slices.Contains(flags, flag) {
+			return errcode.New(errcode.BadVariableValue, "sql_mode", flag+" (a server has left it out; check its host)")
+		}
+	}
 	return nil
 }
 

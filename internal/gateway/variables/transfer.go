@@ -212,7 +212,7 @@ func (v *Variables) Settle() error {
 	v.unsettled = nil
 	stmt, err := parse.Parse(sql, v.back.Mode)
 	if set, ok := stmt.(*parse.SetStmt); ok && err == nil {
-		return v.Set(v.back.Route.Snapshot(), set, sql)
+		return v.set(v.back.Route.Snapshot(), set, sql)
 	}
 	return err
 }

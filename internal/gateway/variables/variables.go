@@ -66,6 +66,8 @@ type Variables struct {
 	unsettled  []string          // assignments for Settle
 	dialects   map[*pool.Settings]Dialect
 	bytes      budget.Retained // memory used by user variables
+	// mayDropEscapes is true once the client itself has named or used NO_BACKSLASH_ESCAPES.
+	mayDropEscapes bool
 }
 
 // unreservedBytes is the size that a session's user variables may reach before they count against
@@ -88,6 +90,7 @@ func (v *Variables) Reset(names string, ignoreSpace bool) {
 	}
 	v.user, v.typed, v.completion, v.unsettled = nil, nil, "", nil
 	v.types, v.dialects = nil, nil
+	v.mayDropEscapes = false
 	v.client.SetIdleTimeout(v.cfg.IdleTimeout)
 	v.session.SetWriteTimeout(v.cfg.WriteTimeout)
 	v.system, v.strategy = SystemVars{}, ddl.Strategy{}

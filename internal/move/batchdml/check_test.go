@@ -3,6 +3,7 @@ package batchdml
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -149,22 +150,29 @@ func TestPositionsCompareAsBytes(t *testing.T) {
 	rng := testenv.Rand(t)
 	for range 1000 {
 		n := rng.Uint64() >> (1 + rng.IntN(63))
-		earlier := Encode(&batchv1.Position{Batches: &n, AffectedRows: new(rng.Uint64())})
-		later := Encode(&batchv1.Position{Batches: new(n + 1)})
-		if p, err := Decode(earlier); err != nil || p.GetBatches() != n || bytes.Compare(earlier, later) >= 0 {
-			t.Fatalf("%d: %x, then %x: %v", n, earlier, later, err)
+		earlier := Encode(&batchv1.Position{Batches: &n, AffectedRows: new(rng.Uint64())}, nil)
+		later := Encode(&batchv1.Position{Batches: new(n + 1)}, nil)
+		if Decode(earlier).GetBatches() != n || bytes.Compare(earlier, later) >= 0 {
+			t.Fatalf("%d: %x, then %x", n, earlier, later)
 		}
 	}
 }
 
-func TestDecodeRefusesForgedKeys(t *testing.T) {
-	for literal, isGenuine := range map[string]bool{
-		"-5": true, "1.5e-7": true, "_utf8mb4 x'61'": true, "'2020-01-01 00:00:00.5'": true, "FROM_UNIXTIME(1.5)": true,
-		"0) OR (TRUE": false, "f()": false, "'' OR ''": false,
-	} {
-		_, err := Decode(Encode(&batchv1.Position{After: [][]byte{[]byte(literal)}}))
-		if (err == nil) != isGenuine {
-			t.Errorf("%s: %v", literal, err)
+func TestForgedPositionsAreNoticed(t *testing.T) {
+	key := []byte("of this statement")
+	position := &batchv1.Position{Batches: new(uint64(3)), After: [][]byte{[]byte("300")}}
+	genuine := Encode(position, key)
+	if !IsAuthentic(genuine, key) || !IsAuthentic(nil, key) {
+		t.Error("a genuine position was refused")
+	}
+	if IsAuthentic(Encode(position, []byte("of another")), key) {
+		t.Error("the position of another statement was accepted")
+	}
+	for i := range genuine {
+		forged := slices.Clone(genuine)
+		forged[i]++
+		if IsAuthentic(forged, key) || IsAuthentic(genuine[:i+1], key) != (i+1 == len(genuine)) {
+			t.Errorf("a position that was changed or cut at byte %d was accepted", i)
 		}
 	}
 }

@@ -1,10 +1,9 @@
 package batchdml
 
 import (
+	"crypto/hmac"
+	"crypto/sha256"
 	"encoding/binary"
-	"errors"
-	"regexp"
-	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -30,29 +29,39 @@ func Rejection(facts workflow.Facts) error {
 	return apierr.FromProto(cause)
 }
 
+// These are the sizes in bytes of the parts of an encoded position that surround the message.
+const prefixBytes, macBytes = 8, sha256.Size
+
 // Encode returns a position as redo.BatchPosition.Progress. The number of batches comes first, so
-// that servers can compare two positions.
-func Encode(p *batchv1.Position) []byte {
+// that servers can compare two positions. The end is an HMAC with batchv1.Statement.PositionKey.
+func Encode(p *batchv1.Position, key []byte) []byte {
 	prefix := binary.BigEndian.AppendUint64(nil, p.GetBatches())
 	progress, _ := proto.MarshalOptions{}.MarshalAppend(prefix, p) // only a string field can be invalid
-	return progress
+	return append(progress, macOf(progress, key)...)
 }
 
-// keyLiteral matches the parts of a result of Statement.KeyOf.
-var keyLiteral = regexp.MustCompile(
-	`^(-?[0-9][0-9.]*(e[-+]?[0-9]+)?|_\w+ x'[0-9a-f]*'|'[-0-9:. ]*'|FROM_UNIXTIME\([0-9.]+\))$`)
+func macOf(message, key []byte) []byte {
+	mac := hmac.New(sha256.New, key)
+	mac.Write(message)
+	return mac.Sum(nil)
+}
 
-// Decode is the inverse of Encode. No bytes stand for the start of the table.
-func Decode(progress []byte) (*batchv1.Position, error) {
+// IsAuthentic reports whether progress is empty, or a result of Encode with a key. The position from
+// one shard decides which rows the others change, and its keys become a part of their statements.
+func IsAuthentic(progress, key []byte) bool {
+	if len(progress) < prefixBytes+macBytes {
+		return len(progress) == 0
+	}
+	end := len(progress) - macBytes
+	return hmac.Equal(progress[end:], macOf(progress[:end], key))
+}
+
+// Decode is the inverse of Encode. It returns the start of the table for bytes that are no position,
+// such as none. A batch may follow the result only if IsAuthentic is true.
+func Decode(progress []byte) *batchv1.Position {
 	p := new(batchv1.Position)
-	if err := proto.Unmarshal(progress[min(len(progress), 8):], p); err != nil {
-		return nil, err
+	if len(progress) < prefixBytes+macBytes || proto.Unmarshal(progress[prefixBytes:len(progress)-macBytes], p) != nil {
+		return new(batchv1.Position)
 	}
-	// One shard has sent the keys, and they become a part of the statements for all shards.
-	for _, literal := range slices.Concat(p.GetAfter(), p.GetLast()) {
-		if !keyLiteral.Match(literal) {
-			return nil, errors.New("the stored position of the batched statement has a key that is no literal")
-		}
-	}
-	return p, nil
+	return p
 }

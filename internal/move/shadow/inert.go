@@ -31,8 +31,8 @@ type NewTriggers struct {
 // definers.
 func (n NewTriggers) SameCode(other NewTriggers, database string) bool {
 	return slices.EqualFunc(n.Triggers, other.Triggers, func(a, b trigger) bool {
-		readAlike := a.mode() == b.mode() && a.Charset == b.Charset
-		return readAlike && a.normalized(database) == b.normalized(database)
+		runAlike := a.SQLMode == b.SQLMode && a.Charset == b.Charset && a.Collation == b.Collation
+		return runAlike && a.Name == b.Name && a.normalized(database) == b.normalized(database)
 	})
 }
 

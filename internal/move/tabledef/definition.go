@@ -146,8 +146,14 @@ func showCreateTable(
 	if err != nil {
 		return "", nil, fmt.Errorf("read the definition of %s: %w", name, err)
 	}
-	d, err = ddl.ParseDefinition(rows[0][1].String())
-	return name, d, err
+	if d, err = ddl.ParseDefinition(rows[0][1].String()); err != nil {
+		return "", nil, err
+	}
+	// Other servers may get statements with the name in this text.
+	if !strings.EqualFold(d.Name.Name.Name, table) {
+		return "", nil, fmt.Errorf("read the definition of %s: the server has sent that of another table", name)
+	}
+	return name, d, nil
 }
 
 // literalByTrial returns the exact literal for a value by inserting it into a temporary table with

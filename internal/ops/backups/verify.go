@@ -73,8 +73,8 @@ func attestedBases(ctx context.Context, a backup.Archive, manifest *backupv1.Man
 }
 
 // chooseHosts chooses the tablet whose agent runs the scratch server of each shard. flavors maps
-// the shards to their flavors, and bytes to their sizes if those are known. It prefers tablets with
-// enough disk, and then a shard's own, which have the right server version.
+// the shards to their flavors. bytes has their sizes for a verification, and is otherwise nil. It
+// prefers a shard's own tablets, which have the right server version, and those with enough disk.
 func (m *Manager) chooseHosts(
 	keyspace string, flavors map[string]string, bytes map[string]uint64, wanted []string,
 ) (map[string]*topov1.Tablet, error) {
@@ -87,7 +87,12 @@ func (m *Manager) chooseHosts(
 		groups := [][]candidate{m.candidates(keyspace, shard), m.candidates(keyspace, ""), everywhere}
 		if len(wanted) > 0 {
 			groups = groups[2:]
-		} else if size, isKnown := bytes[shard]; isKnown {
+		} else if size, isVerified := bytes[shard]; isVerified {
+			// A backup is a data directory, with which its author can act on the host that starts it.
+			// Verifications run unattended, so only an operator may send one to another shard's host.
+			if len(groups[0]) > 0 {
+				groups = groups[:1]
+			}
 			lacksRoom := func(c candidate) bool { return throttle.LacksRoom(c.status, size) }
 			var roomy [][]candidate
 			for _, group := range groups {

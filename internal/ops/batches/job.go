@@ -61,8 +61,9 @@ type job struct {
 	spec *batchv1.Spec
 	work *run.Work
 
-	// statement is an encoded batchv1.Statement.
+	// statement is the encoded form of decoded. Both are nil if it cannot be decrypted.
 	statement []byte
+	decoded   *batchv1.Statement
 	// position is nil until the shards have been read.
 	position *batchv1.Position
 	savedAt  time.Time
@@ -84,6 +85,10 @@ func (j *job) run(ctx context.Context) error {
 	var ok bool
 	if j.statement, ok = j.work.OpenCheckpoint(j.sealedStatement()); !ok {
 		return j.abandon(ctx, "the statement cannot be decrypted after a rotation of the passwords")
+	}
+	j.decoded = new(batchv1.Statement)
+	if err := proto.Unmarshal(j.statement, j.decoded); err != nil {
+		return run.Permanent(fmt.Errorf("decode the statement: %w", err))
 	}
 	err := j.persist(ctx, j.attempt)
 	if err == nil {
@@ -294,10 +299,6 @@ func (j *job) tablets(ctx context.Context) ([]*topov1.Tablet, error) {
 }
 
 func (j *job) openSession(ctx context.Context) (undov1connect.GatewayUndoServiceClient, string, error) {
-	statement := new(batchv1.Statement)
-	if err := proto.Unmarshal(j.statement, statement); err != nil {
-		return nil, "", run.Permanent(fmt.Errorf("decode the statement: %w", err))
-	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	gateways, _, err := j.Gateways.Gateways(ctx)
@@ -305,7 +306,7 @@ func (j *job) openSession(ctx context.Context) (undov1connect.GatewayUndoService
 		return nil, "", cmp.Or(err, errors.New("no gateway is running"))
 	}
 	g := gateways[j.failures%len(gateways)]
-	res, err := g.Undo.OpenSession(ctx, connect.NewRequest(&undov1.OpenSessionRequest{Batch: statement}))
+	res, err := g.Undo.OpenSession(ctx, connect.NewRequest(&undov1.OpenSessionRequest{Batch: j.decoded}))
 	if connect.CodeOf(err) == connect.CodeFailedPrecondition {
 		err = rejection{err}
 	}

@@ -30,6 +30,7 @@ import (
 type primaries struct {
 	conns        []*client.Conn
 	row          redo.BatchPosition
+	positionKey  []byte
 	highestEpoch uint64
 	// names has the shards in the order of conns, and affected their counts at the fence.
 	names    []string
@@ -45,6 +46,7 @@ type primaries struct {
 // coordinator of a batch.
 func (j *job) fence(ctx context.Context, epoch uint64) (*primaries, error) {
 	p := &primaries{row: redo.BatchPosition{Workflow: j.work.ID(), Epoch: epoch}}
+	p.positionKey = j.decoded.GetPositionKey()
 	serving, err := j.Topo.Shards(ctx, j.spec.GetKeyspace())
 	if err != nil {
 		return p, err
@@ -74,10 +76,11 @@ func (j *job) fence(ctx context.Context, epoch uint64) (*primaries, error) {
 		if err != nil {
 			return fmt.Errorf("read the position on %s: %w", primary.Path(), err)
 		}
-		own, err := batchdml.Decode(progress)
-		if err != nil {
-			return err
+		// The last fence may lack the key. No batch follows it, so its positions are only reported.
+		if epoch != redo.ClosedEpoch && !batchdml.IsAuthentic(progress, p.positionKey) {
+			return unresumable(primary.Path() + " reports a position that Pelorus has not stored, so check its host")
 		}
+		own := batchdml.Decode(progress)
 		p.names[i], p.affected[i] = s.GetName(), own.GetAffectedRows()
 		mu.Lock()
 		defer mu.Unlock()
@@ -92,7 +95,7 @@ func (j *job) fence(ctx context.Context, epoch uint64) (*primaries, error) {
 	})
 	if err == nil {
 		j.least, j.layout = least, layoutOf(serving)
-		j.position, err = batchdml.Decode(newest)
+		j.position = batchdml.Decode(newest)
 	}
 	return p, err
 }
@@ -151,7 +154,7 @@ func (p *primaries) awaitReplays(ctx context.Context, table string) error {
 // store records a position on all shards, outside any batch. A shard that loses its part of a batch
 // in a failover then loses this record too.
 func (p *primaries) store(ctx context.Context, position *batchv1.Position) error {
-	p.row.Progress = batchdml.Encode(position)
+	p.row.Progress = batchdml.Encode(position, p.positionKey)
 	return fanout.Earliest(fanout.Shards, p.conns, func(_ int, conn *client.Conn) error {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()

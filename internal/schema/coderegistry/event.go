@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // ErrBodyInDoubt must stop its ALTER EVENT, after which gateways would not run the event.
@@ -40,7 +41,7 @@ func (st Statement) alterEvent(ctx context.Context, known []version) ([]version,
 		old = shown.version()
 	case !hasBody && (!isKnown || !old.hasBodyOf(known[len(known)-1])):
 		// Any event must be easy to stop, and one that its server runs needs no record.
-		if present.GetInert() && !st.disables() {
+		if present.GetInert() && !DisablesEvent(st.Tree) {
 			return nil, ErrBodyInDoubt
 		}
 		return nil, nil
@@ -60,7 +61,7 @@ func (st Statement) alterEvent(ctx context.Context, known []version) ([]version,
 		next.Name = nameDigest(stored.Event, to)
 	}
 	if st.Tree.Stored.Status != "" {
-		next.Disabled = st.disables()
+		next.Disabled = DisablesEvent(st.Tree)
 	}
 	if st.Tree.Stored.Schedule == nil {
 		return []version{next}, nil
@@ -73,7 +74,8 @@ func (st Statement) alterEvent(ctx context.Context, known []version) ([]version,
 	return []version{next, rescheduled}, nil
 }
 
-func (st Statement) disables() bool { return strings.HasPrefix(st.Tree.Stored.Status, "DISABLE") }
+// DisablesEvent reports whether a CREATE EVENT or ALTER EVENT has a DISABLE clause.
+func DisablesEvent(x *parse.DDLStmt) bool { return strings.HasPrefix(x.Stored.Status, "DISABLE") }
 
 func (v version) hasBodyOf(other version) bool {
 	return v.Code == other.Code && v.SQLMode == other.SQLMode

@@ -48,7 +48,7 @@ type schedule struct {
 
 // schedule returns the one that a statement with an ON SCHEDULE clause defines now.
 func (st Statement) schedule() schedule {
-	s := schedule{Since: time.Now().UnixNano(), Disabled: st.disables()}
+	s := schedule{Since: time.Now().UnixNano(), Disabled: DisablesEvent(st.Tree)}
 	if clause := st.Tree.Stored.Schedule; clause != nil && clause.Every != nil {
 		s.Every = secondsOf(parse.Lexemes(st.SQL, st.Mode).Within(clause.Every.Span), st.SQL, clause.Every.Unit)
 	}

@@ -298,6 +298,9 @@ func (j *job) replaceCopy(ctx context.Context, t *target, o object) (replaced, m
 	if own.text == original.text || !isTableOrAbsent(own) || !isTableOrAbsent(original) {
 		return false, own.text == original.text, nil
 	}
+	if original.exists() && !strings.EqualFold(original.table.Name.Name.Name, o.Name) {
+		return false, false, errors.New("its home has sent the definition of another table")
+	}
 	counts, err := countRows(ctx, j.cluster, o.Database, []string{t.shard}, []string{o.Name}, 1)
 	if err != nil {
 		return false, false, err

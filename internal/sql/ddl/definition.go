@@ -40,6 +40,9 @@ func ParseDefinition(text string) (*Definition, error) {
 	if mayHaveQuery(elements) || mayHideQuery(elements, x.Table.ElementsSpan.End-x.Table.ElementsSpan.Start) {
 		return nil, fmt.Errorf("the table definition %.60q has a query, or text that a server could take for one", text)
 	}
+	if mayHideClause(x.Table.ElementsSpan.Text(src)) {
+		return nil, fmt.Errorf("the table definition %.60q has a comment that no server prints", text)
+	}
 	return &Definition{TableDef: x.Table, Name: x.Tables[0], Text: text, tokens: parse.Lexemes(src, mode)}, nil
 }
 
@@ -115,6 +118,25 @@ func mayHideQuery(src []byte, elementsEnd int) bool {
 		}
 	}
 	return ends > 0
+}
+
+// mayHideClause reports whether some server could find other elements in a list of columns and keys
+// than the parser has. An element can become a clause of ALTER TABLE, where a comma starts another.
+func mayHideClause(elements []byte) bool {
+	skipsAll := parse.Mode{MariaDB: true, Version: 1}
+	comments := parse.Comments(elements, skipsAll)
+	if len(comments) == 0 {
+		return false
+	}
+	if _, ok := parse.PossibleWords(elements); !ok {
+		return true
+	}
+	endsElement := func(x parse.Lexeme) bool { return x.Word == "," || x.Word == "(" || x.Word == ")" }
+	return slices.ContainsFunc(comments, func(c parse.Comment) bool {
+		// Without its line break, a line comment would go on into the next clause.
+		code, isBlock := bytes.CutPrefix(c.Text(elements), []byte("/*"))
+		return !isBlock || c.IsExecutable && slices.ContainsFunc(parse.Lexemes(code, skipsAll), endsElement)
+	})
 }
 
 // gapBefore returns the offset at which the white space and comments before an offset start.

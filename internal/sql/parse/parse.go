@@ -46,6 +46,17 @@ func (m Mode) WithSQLMode(sqlMode string) Mode {
 	return m
 }
 
+// SyntaxModes names the modes for which ChangesSyntax is true, apart from those that imply them.
+const SyntaxModes = "ANSI_QUOTES, NO_BACKSLASH_ESCAPES, PIPES_AS_CONCAT or HIGH_NOT_PRECEDENCE"
+
+// ChangesSyntax reports whether a value of @@sql_mode makes a server find other tokens or operands
+// in a statement than the empty one does.
+func ChangesSyntax(sqlMode string) bool {
+	m := Mode{}.WithSQLMode(sqlMode)
+	m.IgnoreSpace = false
+	return m != Mode{}
+}
+
 func impliesANSI(flag string) bool {
 	return slices.Contains([]string{"ANSI", "DB2", "MAXDB", "MSSQL", "ORACLE", "POSTGRESQL"}, flag)
 }

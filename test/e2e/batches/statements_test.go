@@ -5,8 +5,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/api/batchv1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
+	"github.com/pelorusdb/pelorus/internal/move/batchdml"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -283,6 +285,20 @@ func testVerbs(f fixture) {
 	f.must(err)
 	_, _ = f.Try("workflow", "resume", f.open()[0]) // it fails if it sees the refusal
 	f.wantError(<-result, "has failed", "lost committed batches", "up to the start", "may be done too")
+	f.want(histogram("v"), "0 50; 1 50")
+
+	// One shard claims that the rows up to 90 are done, which the others would then skip.
+	f.exec("UPDATE v SET n = 0")
+	release, result = f.halfway("root", "v")
+	f.command("workflow pause --wait", f.open()...)
+	release()
+	forged := batchdml.Encode(&batchv1.Position{
+		Batches: new(uint64(99)), AffectedRows: new(uint64(90)), After: [][]byte{[]byte("90")},
+	}, []byte("a guess"))
+	_, err = f.QueryServer(f.PrimaryServers()[1], fmt.Sprintf("UPDATE _pelorus.batch SET progress = x'%x'", forged))
+	f.must(err)
+	_, _ = f.Try("workflow", "resume", f.open()[0]) // it fails if it sees the refusal
+	f.wantError(<-result, "has failed", "a position that Pelorus has not stored")
 	f.want(histogram("v"), "0 50; 1 50")
 }
 

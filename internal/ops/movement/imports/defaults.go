@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -72,7 +73,7 @@ func differences(source, target sessionDefaults) (notes []string) {
 }
 
 // checkDefaults notes the defaults that differ. It returns an Obstacle for a sql_mode under which
-// gateways do not forward (pool.ErrSourceMode).
+// gateways do not forward (pool.ErrDefaultMode).
 func (j *job) checkDefaults(ctx context.Context, w *run.Work) error {
 	var rows [][]string
 	if err := j.OnPrimary(ctx, j.sourceEnd(), func(_ *shards.Primary, conn *client.Conn) error {
@@ -81,9 +82,9 @@ func (j *job) checkDefaults(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	source := parseDefaults(rows)
-	if slices.Contains(source.modes, "ANSI_QUOTES") || slices.Contains(source.modes, "NO_BACKSLASH_ESCAPES") {
+	if parse.ChangesSyntax(strings.Join(source.modes, ",")) {
 		return preflight.Obstacle("the server",
-			"its default sql_mode has ANSI_QUOTES or NO_BACKSLASH_ESCAPES, which gateways cannot forward to",
+			"its default sql_mode has "+parse.SyntaxModes+", which gateways cannot forward to",
 			"remove those modes and ANSI from the global sql_mode; an application can set them for its sessions")
 	}
 	target, err := j.Primary(ctx, j.spec.GetIntoKeyspace(), j.spec.GetShards()[0])
