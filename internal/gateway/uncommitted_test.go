@@ -51,7 +51,7 @@ func TestDefaultSyntax(t *testing.T) {
 		// The gateway would choose the shard for a tab, and the server would store a backslash.
 		runOrRefuse(t, b.peerGateway(t).dial(t, ""), `INSERT INTO app.path VALUES ('C:\tmp') => default sql_mode`)
 		for i := range b.servers {
-			expect(t, b.direct(t, i, ""), "SELECT COUNT(*) FROM app.path", "0")
+			expect(t, connect(t, b.servers[i].Addr, "app"), "SELECT COUNT(*) FROM path", "0")
 		}
 	})
 }
