@@ -24,7 +24,7 @@ import (
 // clients, they can then go on until ctx is done.
 func (g *gateway) runEvents(ctx, acceptCtx context.Context) {
 	events.Run(acceptCtx, events.Config{
-		Targets: g.targets, Log: g.log,
+		Targets: g.targets, HasEvents: g.code.HasEvents, Log: g.log,
 		Execute: func(database string, e *eventqueue.Execution) error {
 			if err := g.executeEvent(ctx, database, e); err != nil {
 				return backend.QuoteError(err, rowdata.Hide)

@@ -196,7 +196,11 @@ func (f forger) falseSQLMode(t *testing.T, l *liar) {
 	defer l.tell("", "")
 	for lie, sql := range map[string]string{
 		"STRICT_ALL_TABLES,NO_BACKSLASH_ESCAPES": "SET sql_mode = CONCAT('STRICT_', 'ALL_TABLES')",
-		"NO_ZERO_DATE":                           "SET sql_mode = 'STRICT_ALL_TABLES'",
+		"NO_BACKSLASH_ESCAPES,STRICT_ALL_TABLES": "SET sql_mode = REPLACE(" +
+			"'STRICT_ALL_TABLES', 'NO_BACKSLASH_ESCAPES', '')",
+		"NO_ZERO_IN_DATE":               "SET sql_mode = STRICT_ALL_TABLES",
+		"ANSI_QUOTES,STRICT_ALL_TABLES": `SET sql_mode = "STRICT_ALL_TABLES"`,
+		"NO_ZERO_DATE":                  "SET sql_mode = 'STRICT_ALL_TABLES'",
 	} {
 		c := f.dial(t, "tools")
 		l.tell("STRICT_ALL_TABLES", lie)
@@ -207,6 +211,8 @@ func (f forger) falseSQLMode(t *testing.T, l *liar) {
 	l.tell("", "")
 	expectAll(t, f.dial(t, "tools"), "SET @mode = 'no_backslash_escapes'", "SET sql_mode = @mode",
 		"SELECT @@sql_mode => NO_BACKSLASH_ESCAPES")
+	expectAll(t, f.dial(t, "tools"), "SET sql_mode = CONCAT(@@sql_mode, ',NO_BACKSLASH_ESCAPES')",
+		"SET @saved = @@sql_mode", "SET sql_mode = ANSI", "SET sql_mode = @saved", `SELECT LENGTH('\t') => 2`)
 }
 
 // otherFlavor hides a statement in a comment that only MariaDB executes, and claims to be MariaDB.

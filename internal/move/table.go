@@ -84,7 +84,8 @@ func NewTable(database string, definition *catalog.Table) (*Table, error) {
 	t := &Table{Database: database, Name: definition.Name, Definition: definition}
 	for i, c := range definition.Columns {
 		t.Columns = append(t.Columns, newColumn(c))
-		// Column.selectJSONExpr puts the name into an executable comment, in which quotes do not count.
+		// Column.selectJSONExpr puts the name into an executable comment, in which quotes do not
+		// count.
 		hasCommentMarker := strings.Contains(c.Name, "*/") || strings.Contains(c.Name, "/*")
 		if hasCommentMarker && t.Columns[i].class == classJSON {
 			return nil, fmt.Errorf("cannot copy table %s.%s: the name of its JSON column %q has /* or */; rename it",

@@ -29,12 +29,12 @@ const (
 	recordBytes = 512
 )
 
-// needsRecord reports whether q must fail if register does. Otherwise that is only a warning, so that
-// DDL in a compact database works without etcd. Most code there never needs its record.
+// needsRecord reports whether q must fail if register does. Otherwise that is only a warning, so
+// that DDL in a compact database works without etcd. Most code there never needs its record.
 func (r *Runner) needsRecord(q Statement) bool {
 	x := sqlddl.Of(q.Tree)
-	// Gateways may run the event, by the schedule in its record, and no client would see them refuse.
-	// Any event must be easy to stop, however.
+	// Gateways may run the event, by the schedule in its record, and no client would see them
+	// refuse. Any event must be easy to stop, however.
 	if x.Verb == "ALTER" && x.Object == stored.Event {
 		return !coderegistry.DisablesEvent(x)
 	}
@@ -58,6 +58,9 @@ func (r *Runner) register(q Statement) error {
 	}
 	if errors.Is(err, coderegistry.ErrBodyInDoubt) {
 		return errcode.Wrap(errcode.RefusedByState, err, "cannot alter event "+x.Name.Name.Name)
+	}
+	if errcode.Has(err, errcode.TopoShareUsed) {
+		return err
 	}
 	if err != nil {
 		return errcode.Refused("cannot register the %s, which it needs to reach other shards: %v; "+

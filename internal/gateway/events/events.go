@@ -9,6 +9,7 @@ import (
 	"context"
 	"log/slog"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -24,7 +25,7 @@ const (
 	// busyInterval is the time between polls of a server that has had executions within busyPeriod.
 	// A poll takes one execution of each event, so it must be more frequent than any event.
 	busyInterval, busyPeriod = 250 * time.Millisecond, time.Minute
-	// interval applies to the other servers on which events may need gateways.
+	// interval applies to the other servers that have events which may need gateways.
 	interval = time.Second
 	// restInterval applies to the rest. An event stays inert after the reason for that has gone.
 	restInterval  = 30 * time.Second
@@ -38,6 +39,8 @@ const (
 // Config configures Run.
 type Config struct {
 	Targets *discovery.Watcher
+	// HasEvents reports whether a database is known to have any. Gateways run no others.
+	HasEvents func(database string) bool
 	// Execute runs the body of an event in a database, which has the name for clients. Its error is
 	// logged, and so must have no row values.
 	Execute func(database string, e *eventqueue.Execution) error
@@ -63,7 +66,8 @@ func Run(ctx context.Context, cfg Config) {
 type home struct {
 	// databases maps their names on the server to those for clients.
 	databases map[string]string
-	interval  time.Duration
+	// besideSpread has the clients' names of those whose events may need gateways.
+	besideSpread []string
 }
 
 func homesOf(snap *discovery.Snapshot) map[*pool.Pool]*home {
@@ -83,11 +87,11 @@ func homesOf(snap *discovery.Snapshot) map[*pool.Pool]*home {
 			continue
 		}
 		if homes[server] == nil {
-			homes[server] = &home{databases: map[string]string{}, interval: restInterval}
+			homes[server] = &home{databases: map[string]string{}}
 		}
 		homes[server].databases[served.DBName] = db.Name
 		if needsGateways[db.Keyspace] {
-			homes[server].interval = interval
+			homes[server].besideSpread = append(homes[server].besideSpread, db.Name)
 		}
 	}
 	return homes
@@ -138,9 +142,7 @@ func (r *runner) startPolls(ctx context.Context, homes map[*pool.Pool]*home) {
 		if !s.polling.TryLock() {
 			continue
 		}
-		// A tick can be a little early.
-		isDue := now.Sub(s.polledAt) > h.interval-busyInterval/2 || now.Sub(s.foundAt) < busyPeriod
-		if !isDue {
+		if !r.isDue(h, s, now) {
 			s.polling.Unlock()
 			continue
 		}
@@ -150,6 +152,16 @@ func (r *runner) startPolls(ctx context.Context, homes map[*pool.Pool]*home) {
 			r.noteOutcome(server, s, r.poll(ctx, server, h, s))
 		})
 	}
+}
+
+// isDue reports whether to poll a home. Frequent polls keep a connection open to it, from every
+// gateway.
+func (r *runner) isDue(h *home, s *schedule, now time.Time) bool {
+	waited := now.Sub(s.polledAt) + busyInterval/2 // a tick can be a little early
+	if now.Sub(s.foundAt) < busyPeriod || waited > restInterval {
+		return true
+	}
+	return waited > interval && slices.ContainsFunc(h.besideSpread, r.cfg.HasEvents)
 }
 
 // noteOutcome logs a failure of polls once. A few are normal during a failover.

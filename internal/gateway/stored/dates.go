@@ -80,7 +80,8 @@ func (r *Runner) withDateType(d datum, c place) (datum, error) {
 
 // dayZero returns an expression for the zero date of a type under MySQL's NO_ZERO_DATE, which is a
 // part of its default mode. FROM_DAYS(0) is that date for a caller that accepts one, and NULL for
-// any other, whereas a column gives it to both. dayZero fails unless the caller is known to accept it.
+// any other, whereas a column gives it to both. dayZero fails unless the caller is known to accept
+// it.
 func dayZero(t *catalog.Type, c place) (datum, error) {
 	const date = "FROM_DAYS(0)"
 	if isArgument(c.sql.Tree, c.at, constructsJSON) && t.Kind == value.KindDateTime {
@@ -124,7 +125,8 @@ func isComparedAsDate(s *program.SQL, at parse.Span) bool {
 		case *parse.Literal:
 			return false
 		case *parse.FuncCall:
-			return !slices.Contains([]string{"NOW", "CURRENT_TIMESTAMP", "UTC_TIMESTAMP", "CURDATE", "CURRENT_DATE"}, x.Name)
+			clocks := []string{"NOW", "CURRENT_TIMESTAMP", "UTC_TIMESTAMP", "CURDATE", "CURRENT_DATE"}
+			return !slices.Contains(clocks, x.Name)
 		}
 		return true
 	}

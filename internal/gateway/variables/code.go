@@ -103,7 +103,8 @@ func (v *Variables) EnterCode(sqlMode, collation string) (leave func() error, er
 	}
 	next := v.system
 	next.Set("sql_select_limit", "")
-	// One server has reported d. All servers must read the code as the gateway will, even if it lies.
+	// One server has reported d. All servers must read the code as the gateway will, even if it
+	// lies.
 	if d.SQLMode != sqlMode || mode.WithSQLMode(sqlMode) != mode {
 		d.SQLMode = sqlMode
 		next.Set("sql_mode", rewrite.String(sqlMode))

@@ -1,7 +1,6 @@
 package variables
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -28,8 +27,10 @@ import (
 // Set runs a SET statement. It validates new settings by applying them to a server connection, and
 // returns the server's error if they are rejected.
 func (v *Variables) Set(snap *discovery.Snapshot, st *parse.SetStmt, sql []byte) error {
-	// The name can be in any constant, from which a server may then compute the mode.
-	v.mayDropEscapes = v.mayDropEscapes || bytes.Contains(bytes.ToUpper(sql), []byte(noBackslashEscapes))
+	for _, it := range st.Items {
+		assignsMode := it.Var.System && strings.EqualFold(it.Var.Name, "sql_mode")
+		v.mayDropEscapes = v.mayDropEscapes || assignsMode && v.dropsEscapes(it.Value, sql)
+	}
 	return v.set(snap, st, sql)
 }
 
@@ -344,31 +345,6 @@ func (v *Variables) applySettings(next *SystemVars) error {
 	}
 	v.system = *next
 	v.back.Mode = mode
-	return nil
-}
-
-const noBackslashEscapes = "NO_BACKSLASH_ESCAPES"
-
-// checkReportedMode limits what one server can make of the sql_mode that all others will get.
-// assigned is the SQL text of the value, and reported is what that server has read back.
-func (v *Variables) checkReportedMode(assigned, reported string) error {
-	// Many drivers always escape with backslashes. This flag would turn their strings into code.
-	v.mayDropEscapes = v.mayDropEscapes || v.back.Mode.NoBackslashEscapes
-	if v.back.Mode.WithSQLMode(reported).NoBackslashEscapes && !v.mayDropEscapes {
-		return errcode.New(errcode.SettingRefused, "an sql_mode with "+noBackslashEscapes+" that a server has computed",
-			"name that mode in the SET statement")
-	}
-	if !strings.HasSuffix(assigned, "'") {
-		return nil
-	}
-	// A server adds the flags that others imply, but removes none.
-	flags := strings.Split(reported, ",")
-	for flag := range strings.SplitSeq(strings.ToUpper(rewrite.Unquote(assigned, v.back.Mode)), ",") {
-		isStrict := flag == "TRADITIONAL" || flag == "STRICT_TRANS_TABLES" || flag == "STRICT_ALL_TABLES"
-		if isStrict && !slices.Contains(flags, flag) {
-			return errcode.New(errcode.BadVariableValue, "sql_mode", flag+" (a server has left it out; check its host)")
-		}
-	}
 	return nil
 }
 

@@ -66,7 +66,7 @@ type Variables struct {
 	unsettled  []string          // assignments for Settle
 	dialects   map[*pool.Settings]Dialect
 	bytes      budget.Retained // memory used by user variables
-	// mayDropEscapes is true once the client itself has named or used NO_BACKSLASH_ESCAPES.
+	// mayDropEscapes is true once the client itself has asked for or used NO_BACKSLASH_ESCAPES.
 	mayDropEscapes bool
 }
 

@@ -46,8 +46,9 @@ func macOf(message, key []byte) []byte {
 	return mac.Sum(nil)
 }
 
-// IsAuthentic reports whether progress is empty, or a result of Encode with a key. The position from
-// one shard decides which rows the others change, and its keys become a part of their statements.
+// IsAuthentic reports whether progress is empty, or a result of Encode with a key. The position
+// from one shard decides which rows the others change, and its keys become a part of their
+// statements.
 func IsAuthentic(progress, key []byte) bool {
 	if len(progress) < prefixBytes+macBytes {
 		return len(progress) == 0
@@ -56,8 +57,8 @@ func IsAuthentic(progress, key []byte) bool {
 	return hmac.Equal(progress[end:], macOf(progress[:end], key))
 }
 
-// Decode is the inverse of Encode. It returns the start of the table for bytes that are no position,
-// such as none. A batch may follow the result only if IsAuthentic is true.
+// Decode is the inverse of Encode. It returns the start of the table for bytes that are no
+// position, such as none. A batch may follow the result only if IsAuthentic is true.
 func Decode(progress []byte) *batchv1.Position {
 	p := new(batchv1.Position)
 	if len(progress) < prefixBytes+macBytes || proto.Unmarshal(progress[prefixBytes:len(progress)-macBytes], p) != nil {

@@ -88,8 +88,9 @@ func (m *Manager) chooseHosts(
 		if len(wanted) > 0 {
 			groups = groups[2:]
 		} else if size, isVerified := bytes[shard]; isVerified {
-			// A backup is a data directory, with which its author can act on the host that starts it.
-			// Verifications run unattended, so only an operator may send one to another shard's host.
+			// A backup is a data directory, with which its author can act on the host that starts
+			// it. Verifications run unattended, so only an operator may send one to another shard's
+			// host.
 			if len(groups[0]) > 0 {
 				groups = groups[:1]
 			}

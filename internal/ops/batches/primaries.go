@@ -76,9 +76,12 @@ func (j *job) fence(ctx context.Context, epoch uint64) (*primaries, error) {
 		if err != nil {
 			return fmt.Errorf("read the position on %s: %w", primary.Path(), err)
 		}
-		// The last fence may lack the key. No batch follows it, so its positions are only reported.
-		if epoch != redo.ClosedEpoch && !batchdml.IsAuthentic(progress, p.positionKey) {
-			return unresumable(primary.Path() + " reports a position that Pelorus has not stored, so check its host")
+		// Only the last fence can lack the key. It must succeed, and no batch follows it.
+		if j.decoded != nil && !batchdml.IsAuthentic(progress, p.positionKey) {
+			if epoch != redo.ClosedEpoch {
+				return unresumable(primary.Path() + " reports a position that Pelorus has not stored; check its host")
+			}
+			progress = nil
 		}
 		own := batchdml.Decode(progress)
 		p.names[i], p.affected[i] = s.GetName(), own.GetAffectedRows()

@@ -171,6 +171,8 @@ func (a additions) read(ctx context.Context, t *topo.Topo, database string) (map
 type Registry struct {
 	topo    *topo.Topo
 	records atomic.Pointer[map[string][]byte]
+	// withEvents has the databaseRange of each database that has the record of an event.
+	withEvents atomic.Pointer[map[string]bool]
 
 	mu sync.Mutex
 	// runs has the executions that this process has started, by the keys of their events.
@@ -181,6 +183,7 @@ type Registry struct {
 func New(t *topo.Topo) *Registry {
 	r := &Registry{topo: t, runs: map[string]runs{}}
 	r.records.Store(new(map[string][]byte))
+	r.withEvents.Store(new(map[string]bool))
 	return r
 }
 
@@ -188,6 +191,14 @@ func New(t *topo.Topo) *Registry {
 func (r *Registry) Watch(ctx context.Context) {
 	for current := range r.topo.WatchRange(ctx, topo.CodeRange) {
 		r.records.Store(&current.Records)
+		withEvents := map[string]bool{}
+		for key := range current.Records {
+			withoutName := key[:strings.LastIndexByte(key, '/')]
+			if database, isEvent := strings.CutSuffix(withoutName, "/"+stored.Event); isEvent {
+				withEvents[database+"/"] = true
+			}
+		}
+		r.withEvents.Store(&withEvents)
 		r.mu.Lock()
 		maps.DeleteFunc(r.runs, func(key string, _ runs) bool { return current.Records[key] == nil })
 		r.mu.Unlock()
@@ -203,6 +214,11 @@ func (r *Registry) Bytes(database string) (n int) {
 		}
 	}
 	return n
+}
+
+// HasEvents reports whether the copy has the record of any event of a database.
+func (r *Registry) HasEvents(database string) bool {
+	return (*r.withEvents.Load())[databaseRange(database)]
 }
 
 // Copy returns the copy of the records, which the caller must not change.

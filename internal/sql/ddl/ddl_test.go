@@ -171,15 +171,17 @@ func TestCheckSequence(t *testing.T) {
 
 func TestKeysHideNoClauses(t *testing.T) {
 	for key, isGenuine := range map[string]bool{
-		"KEY k (a) /*!80000 INVISIBLE */":                                     true,
-		"FULLTEXT KEY k (a) /*!50100 WITH PARSER `ngram` */ ":                 true,
-		`KEY k (a) /*!80021 SECONDARY_ENGINE_ATTRIBUTE '{"a": 1, "b": 2}' */`: true,
-		"KEY k (a) COMMENT '/* (, */ -- #'":                                   true,
-		"b text /*M!100301 COMPRESSED*/, c time /* mariadb-5.3 */":            true,
-		"KEY k (a) /*!99999 COMMENT '*/, DROP COLUMN email #' */":             false,
-		"KEY k (a) /*M! , DROP COLUMN email */":                               false,
-		"KEY k (a) /*M!100000 , DROP COLUMN email */":                         false,
-		"KEY k (a) #\n, KEY l (a) COMMENT '\n, DROP COLUMN email #'":          false,
+		"KEY k (a) /*!80000 INVISIBLE */":                                            true,
+		"FULLTEXT KEY k (a) /*!50100 WITH PARSER `ngram` */ ":                        true,
+		`KEY k (a) /*!80021 SECONDARY_ENGINE_ATTRIBUTE '{"a": 1, "b": 2}' */`:        true,
+		"KEY k (a) COMMENT '/* (, */ -- #'":                                          true,
+		"b text /*M!100301 COMPRESSED*/, c time /* mariadb-5.3 */":                   true,
+		"KEY k (a) /*!99999 COMMENT '*/, DROP COLUMN email #' */":                    false,
+		"KEY k (a) /*M!100000 , DROP COLUMN email #/*\n*/":                           false,
+		"KEY k (a) /*M!100000 /* */ /*!99999 COMMENT '*/, DROP COLUMN email #/*' */": false,
+		"KEY k (a) /*M! , DROP COLUMN email */":                                      false,
+		"KEY k (a) /*M!100000 , DROP COLUMN email */":                                false,
+		"KEY k (a) #\n, KEY l (a) COMMENT '\n, DROP COLUMN email #'":                 false,
 	} {
 		if _, err := ParseDefinition("CREATE TABLE t (a int, " + key + ")"); (err == nil) != isGenuine {
 			t.Errorf("%s: %v", key, err)

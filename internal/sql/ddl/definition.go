@@ -124,6 +124,9 @@ func mayHideQuery(src []byte, elementsEnd int) bool {
 // than the parser has. An element can become a clause of ALTER TABLE, where a comma starts another.
 func mayHideClause(elements []byte) bool {
 	skipsAll := parse.Mode{MariaDB: true, Version: 1}
+	if !parse.Tokenizes(elements, skipsAll) { // Comments would miss one that does not end
+		return true
+	}
 	comments := parse.Comments(elements, skipsAll)
 	if len(comments) == 0 {
 		return false
