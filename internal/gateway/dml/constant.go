@@ -86,8 +86,9 @@ var readable = map[plan.Reader]struct {
 	plan.ReadToNegate:    {numbers, "negating"},
 	plan.ReadAsBits:      {integers | bits | members, "a bit operation on"},
 	plan.ReadAsCount:     {integers, "counting with"},
-	plan.ReadToCompare:   {anyGroup &^ (bits | years), "comparing"},
-	plan.ReadToRank:      {anyStrings | temporals | numbers, "GREATEST or LEAST of"},
+	// MySQL rejects most comparisons of a GEOMETRY, but not of its bytes.
+	plan.ReadToCompare: {anyGroup &^ (bits | years | spatials), "comparing"},
+	plan.ReadToRank:    {anyStrings | temporals | numbers, "GREATEST or LEAST of"},
 	// MariaDB takes a BIT(64) for signed if it compares it with a DOUBLE.
 	plan.ReadBesideNumber: {numbers | shortBits | years | members, "comparing a number with"},
 	plan.ReadBesideDate:   {temporals | texts, "comparing a date with"},
