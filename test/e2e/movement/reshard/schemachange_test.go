@@ -26,6 +26,7 @@ func TestSweepSchemaChange(t *testing.T) {
 			w.kindOverride = onlineddl.Kinds(onlineddl.Deps{
 				Deps:          movement.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream},
 				Trusted:       []string{w.creds.Stream.User, w.creds.DBA.User},
+				DBA:           w.creds.DBA,
 				Schemas:       schema.Client{Topo: w.topo, Agents: w.dialer, Streams: w.creds.Stream, DBA: w.creds.DBA},
 				CheckDDL:      func(context.Context, *migrationv1.SchemaChange, string) error { return nil },
 				ResetCounters: func(context.Context, string, string, string) {},
