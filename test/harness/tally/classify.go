@@ -89,12 +89,14 @@ func (c *classifier) kind(account, text string) Kind {
 }
 
 // checksConnection recognizes the queries that a pool sends once on each connection: whether the
-// socket leads to the right server, whether that server has room, whether it is writable, and
-// which vschemas it requires. A pool repeats the count of connections while it uses a busy server.
+// socket leads to the right server, whether that server has room, whether it is writable, what its
+// default sql_mode is, and which vschemas it requires. A pool repeats the count of connections
+// while it uses a busy server.
 func checksConnection(text string, words parse.Cursor) bool {
 	readsGlobal := func(name string) bool { return words.Starts("SELECT", "@@", "GLOBAL", ".", name, "LIMIT") }
 	countsConnections := readsGlobal("MAX_CONNECTIONS") || text == "SHOW GLOBAL STATUS LIKE 'Threads_connected'"
-	checksServer := words.Starts("SELECT", "@@", "PORT") || readsGlobal("READ_ONLY")
+	readsMode := text == "SELECT CAST(@@SESSION.sql_mode AS BINARY) LIMIT 1"
+	checksServer := words.Starts("SELECT", "@@", "PORT") || readsGlobal("READ_ONLY") || readsMode
 	return checksServer || countsConnections || strings.HasPrefix(text, "CALL "+gatewayfence.ReadProcedure)
 }
 
