@@ -188,7 +188,7 @@ func (b *fixture) withOtherShardDown(t *testing.T) {
 		}, ledgerStatements...)
 		for _, line := range lines {
 			if got := runLine(c, line); strings.HasPrefix(got, "error") {
-				t.Errorf("%s: %s", line, got)
+				t.Errorf("%s: %s: %s", line, got, runLine(c, "SHOW ERRORS"))
 			}
 		}
 		expect(t, c, "SELECT * FROM missing", "error 1146")

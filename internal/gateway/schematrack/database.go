@@ -460,6 +460,12 @@ func (db *database) merge() (changed bool) {
 	db.variants = variants
 	db.doubters = doubters
 	db.merged = catalog.Merge(db.name, inputs...)
+	isHomeKnown := db.home != nil && db.home.schema != nil
+	if doubters != "" && len(variants) == 1 && isHomeKnown {
+		for _, drift := range db.merged.Drifts() {
+			drift.OnlyUnconfirmed = true
+		}
+	}
 	return true
 }
 

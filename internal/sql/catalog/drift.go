@@ -30,6 +30,9 @@ type Drift struct {
 	Keys     bool
 	Writes   bool     // primary keys, foreign keys, triggers, ON UPDATE clauses or engines differ
 	Variants []*Table // the definitions that differ from the one in the Database
+	// OnlyUnconfirmed is true for code on which the home and all other known shards agree,
+	// but too few shards are known.
+	OnlyUnconfirmed bool
 }
 
 // OfColumns reports whether the shards have different columns. d may be nil.

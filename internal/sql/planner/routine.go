@@ -256,8 +256,12 @@ func (s *codePlacer) place(db *vschema.Database, def *catalog.Routine, u *semant
 		return
 	}
 	if def.Kind == catalog.Procedure && def.Drift != nil { // checkDrift covers functions
-		s.err = errcode.New(errcode.SchemaDrift, name, def.Drift.Detail)
-		return
+		// The home needs no other shard's word for code that it runs by itself.
+		staysAtHome := routine.Pinned != nil && slices.Equal(routine.Pinned, db.Home)
+		if !staysAtHome || !def.Drift.OnlyUnconfirmed {
+			s.err = errcode.New(errcode.SchemaDrift, name, def.Drift.Detail)
+			return
+		}
 	}
 
 	keyValues := routine.Arguments(args) // nil unless parameters select its rows

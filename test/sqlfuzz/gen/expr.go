@@ -260,6 +260,8 @@ func (g *Generator) subqueryCondition(s *scope) string {
 	case n < 55:
 		op, r.scalar, r.unlimited = g.comparator(), true, false
 	}
+	// In a write, both flavors can fail or find the wrong rows when they search a grouped subquery.
+	r.noGroups = g.hidden != nil && !r.scalar
 	for _, e := range left {
 		r.domains = append(r.domains, e.domain)
 	}

@@ -19,6 +19,7 @@ type request struct {
 	noOffset  bool
 	derived   bool // it defines a derived table
 	distinct  bool // the result is sorted or deduplicated as a whole
+	noGroups  bool // no aggregates and no GROUP BY
 }
 
 type query struct {
@@ -172,7 +173,7 @@ func (g *Generator) block(r request) query {
 	}
 	var sel selection
 	q := query{sql: "SELECT "}
-	if g.chance(32) || r.scalar && g.chance(60) {
+	if isGrouped := g.chance(32) || r.scalar && g.chance(60); isGrouped && !r.noGroups {
 		sel = g.grouped(r, s)
 	} else {
 		sel = g.ungrouped(r, s)

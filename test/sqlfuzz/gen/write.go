@@ -176,7 +176,10 @@ func (g *Generator) update(t *table) string {
 	s := scopeOf(t, t.name+".")
 	columns := some(g.shape, g.between(1, 2), t.writable())
 	ignore := g.maybe(12, "IGNORE ")
-	if g.chance(10) && t.stored() && ignore == "" { // subqueries may read the table, which MySQL mostly rejects
+	// With ORDER BY, MariaDB can assign the values of the row that such a subquery has read last.
+	mayReadItself := ignore == "" && !(g.mariaDB && slices.ContainsFunc(columns, t.isUnique))
+	readsItself := g.chance(10) && t.stored() && mayReadItself
+	if readsItself { // subqueries may read the table, which MySQL mostly rejects
 		g.hidden = g.hidden[:1]
 	}
 	var set []string
@@ -191,6 +194,9 @@ func (g *Generator) update(t *table) string {
 	order := " ORDER BY " + g.order(s, s.identity) + g.maybe(60, " LIMIT "+g.count(5))
 	if !slices.ContainsFunc(columns, t.isUnique) {
 		order = g.maybe(25, order)
+	}
+	if readsItself && g.mariaDB {
+		order = ""
 	}
 	where := g.where(85, s)
 	if !g.mariaDB && len(set) > 1 && strings.Contains(set[1], "."+columns[0].name) &&
