@@ -34,8 +34,11 @@ func TestOperands(t *testing.T) {
 		}
 
 		accepted := 0
+		all := slices.Clone(foundWrites)
 		for range writes {
-			w := g.write()
+			all = append(all, g.write())
+		}
+		for _, w := range all {
 			got, isStored := w.try(t, gw)
 			if !isStored { // many combinations are refused, and that stores nothing wrong
 				continue
@@ -219,6 +222,32 @@ var (
 
 // operandWrite is a statement, with the SQL mode to run it in and a query for what it has stored.
 type operandWrite struct{ mode, sql, query string }
+
+// foundWrites are generated writes that once stored a wrong value.
+var foundWrites = []operandWrite{
+	{"SET sql_mode = ''", "INSERT INTO upserted (id) SELECT id + 10 FROM source WHERE id = 2 " +
+		"ON DUPLICATE KEY UPDATE upserted.to_3 = source.bi < source.g", "SELECT to_3 FROM upserted WHERE id = 12"},
+	{"SET sql_mode = ''", "INSERT INTO upserted (id) SELECT id + 10 FROM source WHERE id = 2 " +
+		"ON DUPLICATE KEY UPDATE upserted.to_3 = COALESCE(source.b64, source.v_null COLLATE utf8mb4_bin)",
+		"SELECT to_3 FROM upserted WHERE id = 12"},
+	{"SET sql_mode = DEFAULT", "UPDATE joined SET to_12 = JSON_OBJECT('a', REPLACE((SELECT v_utf16 FROM source " +
+		"WHERE id = joined.source), own_da, 2)) WHERE joined.source = 1", "SELECT to_12 FROM joined WHERE id = 11"},
+	{"SET sql_mode = ''", "INSERT INTO upserted (id, source, da, tm) SELECT id + 40, id" +
+		", da, tm FROM source WHERE id = 3 ON DUPLICATE KEY UPDATE to_9 = IF(0, VALUES(tm), VALUES(da))",
+		"SELECT to_9 FROM upserted WHERE id = 13"},
+	{"SET sql_mode = ''", "UPDATE joined SET to_6 = TRIM((SELECT bi_fixed FROM source WHERE id = joined.source) " +
+		"/ own_dt) WHERE source = 2",
+		"SELECT to_6 FROM joined WHERE id = 12"},
+	{"SET sql_mode = DEFAULT", "INSERT INTO upserted (id) SELECT id + 10 FROM source WHERE id = 2 " +
+		"ON DUPLICATE KEY UPDATE to_5 = RIGHT(own_d, source.de <> '2020-01-02')",
+		"SELECT to_5 FROM upserted WHERE id = 12"},
+	{"SET sql_mode = ''", "UPDATE joined SET to_15 = GREATEST((SELECT e FROM source WHERE id = joined.source), 'b') " +
+		"/ (SELECT zerofil FROM source WHERE id = joined.source) WHERE source = 2",
+		"SELECT to_15 FROM joined WHERE id = 12"},
+	{"SET sql_mode = DEFAULT", "UPDATE joined STRAIGHT_JOIN source ON source.id = joined.source " +
+		"SET own_da = own_da, to_12 = own_da DIV source.v WHERE joined.source = 3",
+		"SELECT to_12 FROM joined WHERE id = 13"},
+}
 
 func (g *operandGenerator) write() operandWrite {
 	template := g.expression([]int{0, 1, 1, 1, 1, 2, 2, 2}[g.IntN(8)], true)

@@ -3,6 +3,7 @@ package dml
 import (
 	"bytes"
 	"math"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -163,6 +164,9 @@ func checkConstant(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded 
 		what = "storing a computed negative number in a BIT column"
 	case mayBePrinted && hidesFraction:
 		what = "storing as text a fraction that this function computes"
+	// A server may drop the warning for a constant, which strict mode would make an error.
+	case use.Reader == plan.ReadAsNumber && from.in(texts) && len(v) > 0 && !numberText.Match(v):
+		what = "computing with a string that is not a number"
 	case use.Reader == plan.ReadBesideDate && from.in(texts) && !isDateText(v):
 		what = "comparing a date with a string that is not in the form YYYY-MM-DD hh:mm:ss"
 	case use.Reader == plan.ReadBesideNumber && from.in(floats|doubles) && skipsIntegers(v):
@@ -175,6 +179,9 @@ func checkConstant(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded 
 	}
 	return errNoConstant(what)
 }
+
+// numberText matches the strings that a server reads as numbers without a warning.
+var numberText = regexp.MustCompile(`^ *[-+]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][-+]?[0-9]{1,2})? *$`)
 
 // isDateText reports whether v is a valid date, with or without a time, as a server prints it.
 func isDateText(v []byte) bool {
@@ -220,7 +227,7 @@ func isStorable(use plan.ValueUse, source *catalog.Type) bool {
 func specialValue(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded bool) string {
 	from, to := groupOf(source), groupOf(use.Target)
 	// MySQL stores the JSON value true as 1, but as 0 if a function such as COALESCE returns it.
-	isComputedDocument := from == documents && !use.IsPlain
+	isComputedDocument := from == documents && (use.Column == nil || use.Role == plan.RoleChosen)
 	if isComputedDocument && to.in(numbers) && !bytes.ContainsAny(v[:min(1, len(v))], `"-0123456789`) {
 		return "storing a computed JSON value that is no number or string in a numeric column"
 	}
@@ -239,8 +246,9 @@ func specialValue(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded b
 		if isEncoded && source.Base == "timestamp" {
 			isInvalid = isZero
 		}
-		isPassedOn := use.IsPlain && (use.Role == plan.RoleStored || use.Role == plan.RoleChosen)
-		if isInvalid && !(isPassedOn && to.in(dates|anyStrings)) {
+		// A choice among dates and times would print it with their common type.
+		isPassedOn := use.Role == plan.RoleStored && to.in(dates|anyStrings) || use.Role == plan.RoleChosen && to.in(dates)
+		if isInvalid && !(use.IsPlain && isPassedOn) {
 			return "converting or computing with a zero or invalid date"
 		}
 	case years:

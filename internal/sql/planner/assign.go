@@ -182,6 +182,9 @@ func (p *assignmentPlanner) shardExpr(e parse.Expr, column *semantics.Column) *p
 	if column != nil {
 		target = column.Type
 	}
+	if column != nil && p.placementOf(e).needsSelect && p.mixesTypes(e, p.columnType) {
+		p.refuse("arithmetic on a date, a time or a binary string, or a choice between unrelated types, without CAST")
+	}
 	uses := p.operandUses(e, target, p.isNumber, p.columnType)
 	p.b.walk(e, func(n parse.Node) bool {
 		place := p.placementOf(n)
@@ -297,6 +300,8 @@ func (p *assignmentPlanner) selectOperand(
 	isColumn := named != nil && named.Type != nil
 	switch {
 	case isMember(named) && usedAsNumber:
+	case usedAsNumber && p.ranksMembers(e):
+		p.refuse("computing with GREATEST or LEAST of an ENUM or SET")
 	case isColumn && p.needsColumn(named.Type, use, p.columnType), !isColumn && !p.hasConstant(e, use):
 		p.refuse("an expression that depends on the format or collation of another table's value")
 	case isColumn && !usedAsNumber && keepsTypeAsOperand(named.Type, use):
@@ -310,6 +315,16 @@ func (p *assignmentPlanner) selectOperand(
 		return plan.Wrap("(", selected, " <> 0)")
 	}
 	return selected
+}
+
+// ranksMembers reports whether e has GREATEST or LEAST of an ENUM or SET. That can return a label
+// if it is asked for a string, and another member's number otherwise.
+func (p *assignmentPlanner) ranksMembers(e parse.Expr) bool {
+	return dependsOn(p.Unit, e, func(u *semantics.Unit, n parse.Node) bool {
+		call, ok := n.(*parse.FuncCall)
+		mayBeMember := func(arg parse.Expr) bool { return mayReturn(u, arg, isMember) }
+		return ok && readerOfFunction[call.Name] == plan.ReadToRank && slices.ContainsFunc(call.Args, mayBeMember)
+	})
 }
 
 // hidesDigits reports whether a server may compute with another number than the text of e shows.
@@ -622,11 +637,11 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Te
 	default:
 		if class == semantics.Unknown || class == semantics.Text {
 			selected.Bytes = -1
-			mayBeCut := p.b.env.Mode.MariaDB && p.extendsDocument(e)
-			if mayBeCut && class == semantics.Unknown {
-				p.refuse("this function of a modified JSON document")
-			} else if mayBeCut {
+			isString := returnsString(p.Unit, e)
+			if isString && callsAny(p.Unit, e, mayOutgrowType) {
 				text = widened(text)
+			} else if !isString && callsAny(p.Unit, e, p.outgrowsType) {
+				p.refuse("this function of the result of REPLACE, or of a modified JSON document")
 			}
 		}
 		p.items = append(p.items, text)
@@ -643,17 +658,41 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Te
 	return plan.TableText(len(p.out.Values) - 1)
 }
 
-// widened returns a string with a longer type. MariaDB underestimates the length of a document that
-// JSON_SET extends, and the derived table of modifier.query would cut it off.
+// widened returns a string with a longer type. Servers underestimate the length of some functions'
+// results, and the derived table of modifier.query would cut those off without a warning.
 func widened(text *plan.Text) *plan.Text {
 	return plan.Wrap("CONCAT(", text, ", COALESCE('', SPACE(65536)))")
 }
 
-// extendsDocument reports whether e has a function that adds values to a JSON document.
-func (p *assignmentPlanner) extendsDocument(e parse.Expr) (found bool) {
-	p.b.walk(e, func(n parse.Node) bool {
+// mayOutgrowType is false for the functions whose results are known to fit their types.
+func mayOutgrowType(function string) bool {
+	return !slices.Contains([]string{"CONCAT", "CONCAT_WS", "COALESCE", "IFNULL", "IF", "MIN", "MAX", "UUID"}, function)
+}
+
+// outgrowsType reports whether a function's result is known to be too long for its type at times.
+func (p *assignmentPlanner) outgrowsType(function string) bool {
+	if p.b.env.Mode.MariaDB {
+		return slices.Contains(readersOfArguments[function], plan.ReadAsElement) // JSON_SET and its like
+	}
+	return function == "REPLACE"
+}
+
+// callsAny reports whether e, or a view or derived table that it reads, calls a matching function.
+func callsAny(u *semantics.Unit, e parse.Expr, matches func(function string) bool) bool {
+	return dependsOn(u, e, func(_ *semantics.Unit, n parse.Node) bool {
 		call, ok := n.(*parse.FuncCall)
-		found = found || ok && slices.Contains(readersOfArguments[call.Name], plan.ReadAsElement)
+		return ok && matches(call.Name)
+	})
+}
+
+// dependsOn reports whether a node matches in e, or in the expression behind any of its columns.
+func dependsOn(u *semantics.Unit, e parse.Expr, matches func(*semantics.Unit, parse.Node) bool) (found bool) {
+	u.Walk(e, func(u *semantics.Unit, n parse.Node) bool {
+		found = found || matches(u, n)
+		if ref, ok := n.(*parse.ColumnRef); ok && !found {
+			inner, result := resultOf(u, ref)
+			found = result != parse.Expr(ref) && dependsOn(inner, result, matches)
+		}
 		return !found
 	})
 	return found
@@ -668,7 +707,10 @@ func (p *assignmentPlanner) mayBeAltered(e parse.Expr) (found bool) {
 		isText := c != nil && c.Type != nil && c.Type.Charset != ""
 		return hasKind(c, value.KindBytes) || isText && !strings.HasPrefix(c.Type.Charset, "utf8")
 	}
-	isWide := func(c *semantics.Column) bool { return c != nil && isWideText(c.Type) }
+	isWide := func(u *semantics.Unit, n parse.Node) bool {
+		ref, ok := n.(*parse.ColumnRef)
+		return ok && u.ColumnOf(ref) != nil && isWideText(u.ColumnOf(ref).Type)
+	}
 	isShortened := func(c *semantics.Column) bool {
 		return isFloat(c) || hasKind(c, value.KindDouble) && hasFixedScale(c.Type)
 	}
@@ -681,8 +723,7 @@ func (p *assignmentPlanner) mayBeAltered(e parse.Expr) (found bool) {
 			if x.Name == "JSON_UNQUOTE" && len(x.Args) == 1 {
 				found = found || mayReturn(u, x.Args[0], isNoUTF8)
 			}
-			hasWideArgument := slices.ContainsFunc(x.Args, func(e parse.Expr) bool { return mayReturn(u, e, isWide) })
-			found = found || strings.HasPrefix(x.Name, "JSON_") && hasWideArgument
+			found = found || strings.HasPrefix(x.Name, "JSON_") && dependsOn(u, x, isWide)
 		}
 		for _, operand := range arithmeticOperands(n, func(parse.Expr) bool { return true }) {
 			mayBeCut := mayBeString && p.b.env.Mode.MariaDB

@@ -89,7 +89,8 @@ func (a *analysis) operandUses(
 			mark(operandUse{kind: copiedUse}, x.Expr)
 		}
 		// Beside a string, a number is first converted to its text.
-		if own.kind == copiedUse || own.takesNumber() && !choosesString(a.Unit, n) {
+		choosesNumber := !choosesString(a.Unit, n) && !mixesBits(chosenOperands(n), isNumber, typeOf)
+		if own.kind == copiedUse || own.takesNumber() && choosesNumber {
 			mark(own, chosenOperands(n)...)
 		}
 		if decimals := variableDecimals(n); decimals != nil && !own.takesNumber() {
@@ -109,6 +110,22 @@ func (a *analysis) operandUses(
 		uses[n] = use
 	}
 	return uses
+}
+
+// mixesBits reports whether operands has a BIT column, and a function that is not known to return a
+// number. Beside a string, the BIT would be read as its bytes.
+func mixesBits(operands []parse.Expr, isNumber func(parse.Expr) bool, typeOf func(parse.Node) *catalog.Type) bool {
+	var hasBits, hasUnknown bool
+	for _, e := range operands {
+		e = semantics.Unparen(e)
+		_, isLiteral := e.(*parse.Literal)
+		if t := typeOf(e); t != nil {
+			hasBits = hasBits || t.Kind == value.KindBit
+		} else if !isLiteral && !isNumber(e) {
+			hasUnknown = true
+		}
+	}
+	return hasBits && hasUnknown
 }
 
 // keepsFractions reports whether n is known to read no operand as an integer.

@@ -1,7 +1,10 @@
 package planner
 
 import (
+	"bytes"
 	"slices"
+	"strconv"
+	"unicode"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -96,10 +99,14 @@ func (a *analysis) readers(
 	// A server converts a constant to such a character set where it would reject a column.
 	hasWideText := false
 	a.b.walk(assigned, func(n parse.Node) bool {
-		hasWideText = hasWideText || isWideText(typeOf(n))
+		t := typeOf(n)
+		if ref, ok := n.(*parse.ColumnRef); ok && t == nil && a.ColumnOf(ref) != nil { // it is in a subquery
+			t = a.ColumnOf(ref).Type
+		}
+		hasWideText = hasWideText || isWideText(t)
 		return !hasWideText
 	})
-	if hasWideText {
+	if hasWideText || a.mixesTypes(assigned, typeOf) {
 		return f.readers
 	}
 	// The walk visits an expression before its operands.
@@ -152,6 +159,11 @@ func (f readerFinder) visit(e parse.Expr) {
 // changesIfConstant reports whether a server is known to read e in another way once it is constant,
 // although both e and its reader are listed.
 func (f readerFinder) changesIfConstant(e parse.Expr, own plan.Reader) bool {
+	// A server drops the warning for a constant that is no number, which strict mode makes an
+	// error.
+	if x, ok := e.(*parse.Binary); ok && x.Op == "DIV" {
+		return !f.yieldsNumber(x.Left) || !f.yieldsNumber(x.Right)
+	}
 	call, _ := e.(*parse.FuncCall)
 	if !f.b.env.Mode.MariaDB {
 		// JSON keeps the type of a binary string, which depends on the length of the column.
@@ -200,6 +212,7 @@ func (f readerFinder) markCompared(general plan.Reader, operands []parse.Expr) {
 	}
 	switch {
 	case mixesTimeAndNumber(operands, f.isNumber, f.typeOf), mixesAddresses(operands, f.typeOf):
+	case slices.ContainsFunc(operands, f.isNumber) && slices.ContainsFunc(operands, f.isWordLiteral):
 	case slices.ContainsFunc(operands, f.isNumber):
 		f.mark(plan.ReadBesideNumber, operands...)
 	case hasKind(value.KindTime):
@@ -209,6 +222,19 @@ func (f readerFinder) markCompared(general plan.Reader, operands []parse.Expr) {
 	default:
 		f.mark(general, operands...)
 	}
+}
+
+// isWordLiteral reports whether e is a string literal that is neither empty nor a plain number.
+// Beside a number it raises a warning, which a server may drop if the number is a constant too.
+func (f readerFinder) isWordLiteral(e parse.Expr) bool {
+	lit, ok := semantics.Unparen(e).(*parse.Literal)
+	if !ok || lit.Kind != parse.LitString {
+		return false
+	}
+	f.b.guard(lit.Span) // the plan is only for this value
+	text := bytes.Trim(lit.Text(f.b.src), `'"`)
+	_, err := strconv.ParseFloat(string(text), 64)
+	return len(text) > 0 && (err != nil || bytes.ContainsFunc(text, unicode.IsLetter))
 }
 
 // subqueryFilter returns the WHERE condition of a subquery that e is or searches, if there is one.

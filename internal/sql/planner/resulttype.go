@@ -29,6 +29,23 @@ func mayReturn(u *semantics.Unit, e parse.Expr, matches func(*semantics.Column) 
 		slices.ContainsFunc(returnedOperands(e), func(result parse.Expr) bool { return mayReturn(u, result, matches) })
 }
 
+// returnsString reports whether e is known to be a character or binary string.
+func returnsString(u *semantics.Unit, e parse.Expr) bool {
+	u, e = resultOf(u, e)
+	functions := []string{
+		"CONCAT", "CONCAT_WS", "REPLACE", "REGEXP_REPLACE", "INSERT", "UPPER", "LOWER", "UCASE", "LCASE", "TRIM",
+		"LTRIM", "RTRIM", "LEFT", "RIGHT", "MID", "SUBSTR", "SUBSTRING", "SUBSTRING_INDEX", "LPAD", "RPAD", "REPEAT",
+		"REVERSE", "QUOTE", "HEX", "UNHEX", "TO_BASE64", "FROM_BASE64", "MD5", "SHA1", "SHA2", "GROUP_CONCAT",
+		"JSON_UNQUOTE",
+	}
+	if call, ok := e.(*parse.FuncCall); ok && call.Schema.Name == "" && slices.Contains(functions, call.Name) {
+		return true
+	}
+	// One string among the results of a choice makes strings of them all.
+	return u.TypeOf(e).Class == semantics.Text ||
+		slices.ContainsFunc(chosenOperands(e), func(operand parse.Expr) bool { return returnsString(u, operand) })
+}
+
 // alwaysReturns reports whether all expressions whose result e may return match.
 func alwaysReturns(u *semantics.Unit, e parse.Expr, matches func(*semantics.Unit, parse.Expr) bool) bool {
 	u, e = resultOf(u, e)
@@ -84,7 +101,8 @@ func choosesString(u *semantics.Unit, n parse.Node) bool {
 		inner, result := resultOf(u, operand)
 		class := inner.TypeOf(result).Class
 		isString := class == semantics.Text || class == semantics.Temporal || isMember(inner.ColumnOf(result))
-		return isString || choosesString(inner, result)
+		_, hasCollation := result.(*parse.Collate)
+		return isString || hasCollation || choosesString(inner, result)
 	})
 }
 
