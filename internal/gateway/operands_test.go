@@ -247,6 +247,18 @@ var foundWrites = []operandWrite{
 	{"SET sql_mode = DEFAULT", "UPDATE joined STRAIGHT_JOIN source ON source.id = joined.source " +
 		"SET own_da = own_da, to_12 = own_da DIV source.v WHERE joined.source = 3",
 		"SELECT to_12 FROM joined WHERE id = 13"},
+	{"SET sql_mode = DEFAULT", "INSERT INTO upserted (id) SELECT id + 10 FROM source WHERE id = 3 " +
+		"ON DUPLICATE KEY UPDATE to_11 = CHAR_LENGTH(CAST(source.v AS DECIMAL(30,10)))",
+		"SELECT to_11 FROM upserted WHERE id = 13"},
+	{"SET sql_mode = ''", "INSERT INTO upserted (id) SELECT id + 10 FROM source WHERE id = 2 " +
+		"ON DUPLICATE KEY UPDATE to_7 = COALESCE(source.g, 2) IS NULL",
+		"SELECT to_7 FROM upserted WHERE id = 12"},
+	{"SET sql_mode = ''", "INSERT INTO upserted (id) SELECT id + 10 FROM source WHERE id = 2 " +
+		"ON DUPLICATE KEY UPDATE to_5 = COALESCE(source.b64, source.j)",
+		"SELECT to_5 FROM upserted WHERE id = 12"},
+	{"SET sql_mode = DEFAULT", "UPDATE joined SET to_17 = COALESCE((SELECT j_scalar FROM source " +
+		"WHERE id = joined.source)) WHERE source = 1",
+		"SELECT to_17 + 0e0 FROM joined WHERE id = 11"},
 }
 
 func (g *operandGenerator) write() operandWrite {

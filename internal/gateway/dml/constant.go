@@ -165,7 +165,7 @@ func checkConstant(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded 
 	case mayBePrinted && hidesFraction:
 		what = "storing as text a fraction that this function computes"
 	// A server may drop the warning for a constant, which strict mode would make an error.
-	case use.Reader == plan.ReadAsNumber && from.in(texts) && len(v) > 0 && !numberText.Match(v):
+	case use.Reader == plan.ReadAsNumber && from.in(texts) && !numberText.Match(v):
 		what = "computing with a string that is not a number"
 	case use.Reader == plan.ReadBesideDate && from.in(texts) && !isDateText(v):
 		what = "comparing a date with a string that is not in the form YYYY-MM-DD hh:mm:ss"
@@ -181,7 +181,7 @@ func checkConstant(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded 
 }
 
 // numberText matches the strings that a server reads as numbers without a warning.
-var numberText = regexp.MustCompile(`^ *[-+]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][-+]?[0-9]{1,2})? *$`)
+var numberText = regexp.MustCompile(`^( *[-+]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][-+]?[0-9]{1,2})? *)?$`)
 
 // isDateText reports whether v is a valid date, with or without a time, as a server prints it.
 func isDateText(v []byte) bool {
@@ -247,7 +247,8 @@ func specialValue(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded b
 			isInvalid = isZero
 		}
 		// A choice among dates and times would print it with their common type.
-		isPassedOn := use.Role == plan.RoleStored && to.in(dates|anyStrings) || use.Role == plan.RoleChosen && to.in(dates)
+		isChosenAsDate := use.Role == plan.RoleChosen && to.in(dates)
+		isPassedOn := isChosenAsDate || use.Role == plan.RoleStored && to.in(dates|anyStrings)
 		if isInvalid && !(use.IsPlain && isPassedOn) {
 			return "converting or computing with a zero or invalid date"
 		}

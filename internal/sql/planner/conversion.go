@@ -31,8 +31,17 @@ func (a *analysis) mixesTypes(e parse.Expr, typeOf func(parse.Node) *catalog.Typ
 			return false
 		}
 		types := resultTypes(u, choice, typeOf)
-		return !all(types, func(t *catalog.Type) bool { return familyOf(t) == familyOf(types[0]) })
+		isSpatial := func(t *catalog.Type) bool { return t.Kind == value.KindGeometry }
+		if slices.ContainsFunc(types, isSpatial) && slices.ContainsFunc(chosenOperands(n), isValueLiteral) {
+			return true
+		}
+		return !all(types, func(t *catalog.Type) bool { return choiceClass(t) == choiceClass(types[0]) })
 	})
+}
+
+func isValueLiteral(e parse.Expr) bool {
+	lit, ok := semantics.Unparen(e).(*parse.Literal)
+	return ok && lit.Kind != parse.LitNull
 }
 
 func addsInteger(n parse.Node) bool {
@@ -66,11 +75,12 @@ func resultTypes(u *semantics.Unit, e parse.Expr, typeOf func(parse.Node) *catal
 // isUsedAsNumber reports whether applications commonly keep numbers in columns of a type.
 func isUsedAsNumber(t *catalog.Type) bool {
 	others := []value.Kind{value.KindEnum, value.KindSet, value.KindJSON}
-	return storesNumbers(t) || slices.Contains(others, t.Kind) || t.Kind == value.KindString && !isWideText(t)
+	isPlainText := t.Kind == value.KindString && !isWideText(t)
+	return storesNumbers(t) || slices.Contains(others, t.Kind) || isPlainText
 }
 
-// familyOf is equal for the types between which a choice has a predictable result.
-func familyOf(t *catalog.Type) value.Kind {
+// choiceClass is equal for the types between which a choice has a predictable result.
+func choiceClass(t *catalog.Type) value.Kind {
 	switch t.Kind {
 	case value.KindBit, value.KindJSON, value.KindTime, value.KindGeometry, value.KindVector, value.KindNull:
 		return t.Kind

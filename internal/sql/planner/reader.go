@@ -139,6 +139,8 @@ func (f readerFinder) visit(e parse.Expr) {
 		case !mayCompute(own, reader, f.yieldsNumber(e), isCastToDate(e)):
 		case reader == plan.ReadToCompare, reader == plan.ReadToRank:
 			f.markCompared(reader, operands)
+		case reader == plan.ReadToConvert:
+			f.mark(f.readerOfCast(e, operands[0]), operands...)
 		default:
 			f.mark(reader, operands...)
 		}
@@ -154,6 +156,21 @@ func (f readerFinder) visit(e parse.Expr) {
 	if chosen := chosenOperands(e); !isPlus && !mixesAddresses(chosen, f.typeOf) {
 		f.mark(own, chosen...)
 	}
+}
+
+// readerOfCast returns the reader of the operand of a CAST. For text, that accepts only the values
+// which a server converts without a warning, because it may drop the warning for a constant.
+func (f readerFinder) readerOfCast(cast, operand parse.Expr) plan.Reader {
+	isText := func(t *catalog.Type) bool { return t.Kind == value.KindString }
+	switch {
+	case !slices.ContainsFunc(resultTypes(f.Unit, operand, f.typeOf), isText):
+	case f.readers[cast] == plan.ReadToStore: // the warning for a whole value is never dropped
+	case f.yieldsNumber(cast):
+		return plan.ReadAsNumber
+	case isCastToDate(cast):
+		return plan.ReadBesideDate
+	}
+	return plan.ReadToConvert
 }
 
 // changesIfConstant reports whether a server is known to read e in another way once it is constant,
