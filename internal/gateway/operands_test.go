@@ -247,6 +247,12 @@ var foundWrites = []operandWrite{
 	{"SET sql_mode = DEFAULT", "UPDATE joined STRAIGHT_JOIN source ON source.id = joined.source " +
 		"SET own_da = own_da, to_12 = own_da DIV source.v WHERE joined.source = 3",
 		"SELECT to_12 FROM joined WHERE id = 13"},
+	{"SET sql_mode = ''", "UPDATE joined JOIN source ON source.id = joined.source " +
+		"SET to_14 = +source.zerofil WHERE joined.source = 2",
+		"SELECT to_14 FROM joined WHERE id = 12"},
+	{"SET sql_mode = DEFAULT", "UPDATE joined SET to_11 = NULLIF((SELECT de FROM source " +
+		"WHERE id = joined.source), own_u) WHERE source = 3",
+		"SELECT to_11 FROM joined WHERE id = 13"},
 	{"SET sql_mode = DEFAULT", "INSERT INTO upserted (id) SELECT id + 10 FROM source WHERE id = 3 " +
 		"ON DUPLICATE KEY UPDATE to_11 = CHAR_LENGTH(CAST(source.v AS DECIMAL(30,10)))",
 		"SELECT to_11 FROM upserted WHERE id = 13"},

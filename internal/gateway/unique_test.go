@@ -95,16 +95,18 @@ func (p *insertPair) waits(t *testing.T) {
 // value, so a write on another shard must not rely on it.
 func (p *insertPair) fencedCheck(t *testing.T) {
 	testenv.Require(t, testenv.Full)
-	p.createTable(t, "t", "(k INT PRIMARY KEY, u VARCHAR(4), UNIQUE (u(2)))") // it has no global index
+	// A key with three collations has no global index, so each write searches all shards.
+	p.createTable(t, "t", "(k INT PRIMARY KEY, u VARCHAR(4), a CHAR COLLATE latin1_bin DEFAULT 'a', "+
+		"b CHAR COLLATE ascii_general_ci DEFAULT 'b', UNIQUE (u, a, b))")
 	c, fenced := connect(t, p.addr, "shop"), connect(t, p.servers[1].Addr, "")
 	mustExec(t, fenced, "SET GLOBAL read_only = 1")
 	defer mustExec(t, fenced, "SET GLOBAL read_only = 0")
-	mustExec(t, c, "BEGIN; INSERT INTO t VALUES (2, NULL)")
-	if _, err := c.Exec(t.Context(), "INSERT INTO t VALUES (1, 'a')"); err == nil {
+	mustExec(t, c, "BEGIN; INSERT INTO t (k, u) VALUES (2, NULL)")
+	if _, err := c.Exec(t.Context(), "INSERT INTO t (k, u) VALUES (1, 'a')"); err == nil {
 		t.Error("a read-only server has checked the value")
 	}
 	mustExec(t, fenced, "SET GLOBAL read_only = 0")
-	mustExec(t, c, "ROLLBACK; INSERT INTO t VALUES (1, 'a')")
+	mustExec(t, c, "ROLLBACK; INSERT INTO t (k, u) VALUES (1, 'a')")
 }
 
 func (p *insertPair) lastGateway() string { return p.gateways[len(p.gateways)-1] }
@@ -142,7 +144,7 @@ func (p *insertPair) longWait(t *testing.T) {
 	insertAndWait := func(sql string, seconds int) {
 		t.Helper()
 		go func() { outcome <- runLine(b, sql) }()
-		p.awaitBlocked(t, fmt.Sprint("INFO LIKE 'SELECT 1 FROM%' AND TIME >= ", seconds), outcome)
+		p.awaitBlocked(t, fmt.Sprint("INFO LIKE '%(SELECT 1 FROM `t`%' AND TIME >= ", seconds), outcome)
 	}
 	expectOutcome := func(want string) {
 		t.Helper()

@@ -26,6 +26,10 @@ func (a *analysis) mixesTypes(e parse.Expr, typeOf func(parse.Node) *catalog.Typ
 		if !slices.ContainsFunc(operands, isInterval) && slices.ContainsFunc(operands, isUnusual) {
 			return true
 		}
+		// A server drops a plus sign, and then copies its column by special rules.
+		if sign, ok := n.(*parse.Unary); ok && sign.Op == "+" {
+			return len(resultTypes(u, sign.Expr, typeOf)) > 0
+		}
 		choice, ok := n.(parse.Expr)
 		if !ok || len(chosenOperands(n)) < 2 {
 			return false

@@ -85,6 +85,8 @@ func showsFraction(u *semantics.Unit, e parse.Expr) bool {
 		switch call.Name {
 		case "CAST", "CONVERT", "ROUND", "TRUNCATE", "NOW", "SYSDATE", "CURRENT_TIMESTAMP", "UTC_TIMESTAMP":
 			return true
+		case "NULLIF": // MySQL can lose the decimals of a subquery's zero
+			return false
 		}
 	}
 	// computesFraction has dealt with the numbers whose type is known.
