@@ -17,7 +17,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // A staging table is a temporary table with the columns of an INSERT's target, but without its
@@ -469,6 +471,11 @@ func (s *staging) describeSources(ctx context.Context, query []byte) (err error)
 	sql := appendNames([]byte("WITH _pelorus_in"), names)
 	// The line break ends a comment at the end of the query.
 	sql = fmt.Appendf(sql, " AS (%s\n) SELECT %s FROM _pelorus_in LIMIT 0", query, strings.Join(names[listed:], ", "))
+	mode := s.ins.session.Mode()
+	if tree, err := parse.Parse(sql, mode); err == nil { // otherwise the server reports the error
+		edits := props.RoomForReplace(tree, mode)
+		sql = edits.Apply(nil, sql)
+	}
 	s.sources, err = s.gathered.Finisher().Workspace().Describe(ctx, sql)
 	// The client's mistake is a query with more or fewer columns than the INSERT lists.
 	if errno.Is(err, errno.ViewColumnCount) {

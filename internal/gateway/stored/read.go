@@ -291,6 +291,13 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 		q.sql = withLimit(q.sql, tree, allRows)
 		return r.read(q)
 	}
+	// The rows may pass through temporary tables that a server would not need.
+	if edits := props.RoomForReplace(tree, r.back.Mode); !edits.Empty() {
+		q.sql = edits.Apply(nil, q.sql)
+		if tree, err = r.parseQuery(q.sql); err != nil {
+			return nil, err
+		}
+	}
 	const lasting = props.UsesLocks | props.UsesServerSequence
 	const effects = lasting | props.SetsUserVars | props.SetsLastInsertID | props.CallsStored
 	// A query with effects must run only once, so a run without rows shows its columns.

@@ -648,3 +648,25 @@ CALL p('10')
 @section refused FLOAT beyond BIGINT
 SET sql_mode = ''; CREATE PROCEDURE p(x FLOAT) SELECT HEX(x), COUNT(*) FROM u
 CALL p(3e20)
+
+@section strings that outgrow their type in a procedure
+SET sql_mode = 'TRADITIONAL'; CREATE FUNCTION f(x VARCHAR(4)) RETURNS VARCHAR(40) READS SQL DATA RETURN CONCAT(REPLACE(x, 'a', 'xy'), (SELECT COUNT(*) FROM u))
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p(x VARCHAR(4)) BEGIN DECLARE y, z TEXT; DECLARE doc JSON; SET y = REPLACE(x, 'a', 'xy'); SET @trace = REPLACE(x, 'a', 'xy'); SELECT REPLACE(s, 'a', 'xy') INTO z FROM timed WHERE id = 4; SELECT REPLACE(timed.s, 'a', 'xy'), j INTO y, doc FROM timed JOIN t USING (id) WHERE id = 1; SELECT y, z, REPLACE(x, 'a', 'xy') = 'xyxyxyxy', COUNT(*) FROM u; SET z = (SELECT REPLACE(s, 'a', 'xy') FROM timed WHERE id = 4); CASE REPLACE(x, 'a', 'xy') WHEN 'xyxyxyxy' THEN SELECT 'whole', z; ELSE SELECT 'cut'; END CASE; END
+UPDATE timed SET s = 'aaa', at = at
+CALL p('aaaa')
+SELECT f('aaaa'), REPLACE(f('a'), 'x', '--')
+SELECT id, f(REPLACE(s, 'aa', 'a')), REPLACE(s, 'a', 'xy') FROM timed WHERE id = 1
+UPDATE u SET s = f('aaaa') WHERE id = 1
+
+@section strings that outgrow their type in a trigger
+SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g1 BEFORE INSERT ON u FOR EACH ROW BEGIN DELETE FROM v; SET @trace = CONCAT_WS(' ', @trace, NEW.s); END
+SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g2 BEFORE UPDATE ON u FOR EACH ROW BEGIN DELETE FROM v; SET @trace = CONCAT_WS(' ', @trace, NEW.s, REPLACE(OLD.s, 'y', 'zzz')); END
+SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g3 AFTER DELETE ON timed FOR EACH ROW INSERT INTO u VALUES (OLD.id + 30, 1, REPLACE(OLD.s, 'a', 'xy'))
+UPDATE timed SET s = 'aaa', at = at
+INSERT INTO u VALUES (9, 1, REPLACE('aaaa', 'a', 'xy'))
+INSERT INTO u SELECT id + 10, k, REPLACE(s, 'a', 'xy') FROM timed ORDER BY id
+UPDATE u SET s = (SELECT REPLACE(s, 'a', 'pq') FROM timed WHERE id = 2) WHERE id = 4
+UPDATE u JOIN timed ON timed.id = 2 SET u.s = REPLACE(timed.s, 'a', 'rs') WHERE u.id = 1
+INSERT INTO u SELECT id, k, NULL FROM timed WHERE id = 1 ON DUPLICATE KEY UPDATE s = REPLACE(timed.s, 'a', 'tu')
+DELETE FROM timed WHERE id = 3
+UPDATE u JOIN t ON t.id = 1 SET u.s = RIGHT(JSON_SET(t.j, '$[1]', REPEAT('"', 40)), 9) WHERE u.id = 1

@@ -640,7 +640,7 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Te
 			isString := returnsString(p.Unit, e)
 			if isString && callsAny(p.Unit, e, mayOutgrowType) {
 				text = widened(text)
-			} else if !isString && callsAny(p.Unit, e, p.outgrowsType) {
+			} else if !isString && p.mayBeCutString(p.Unit, e) {
 				p.refuse("this function of the result of REPLACE, or of a modified JSON document")
 			}
 		}
@@ -677,6 +677,23 @@ func (p *assignmentPlanner) outgrowsType(function string) bool {
 	return function == "REPLACE"
 }
 
+// mayBeCutString reports whether e may return a string that has outgrown its type, from a function
+// whose result type is unknown.
+func (p *assignmentPlanner) mayBeCutString(u *semantics.Unit, e parse.Expr) bool {
+	u, e = resultOf(u, e)
+	if operands := returnedOperands(e); len(operands) > 0 {
+		return slices.ContainsFunc(operands, func(operand parse.Expr) bool { return p.mayBeCutString(u, operand) })
+	}
+	call, ok := e.(*parse.FuncCall)
+	if !ok || call.CastType != "" || u.TypeOf(e).Class != semantics.Unknown {
+		return false
+	}
+	others := []string{"COUNT", "SUM", "AVG", "STR_TO_DATE", "INSTR", "LOCATE", "FIND_IN_SET", "JSON_LENGTH"}
+	reader := readerOfFunction[call.Name]
+	isNoString := reader == plan.ReadAsNumber || reader == plan.ReadAsDate || slices.Contains(others, call.Name)
+	return !isNoString && callsAny(u, e, p.outgrowsType)
+}
+
 // callsAny reports whether e, or a view or derived table that it reads, calls a matching function.
 func callsAny(u *semantics.Unit, e parse.Expr, matches func(function string) bool) bool {
 	return dependsOn(u, e, func(_ *semantics.Unit, n parse.Node) bool {
@@ -685,13 +702,20 @@ func callsAny(u *semantics.Unit, e parse.Expr, matches func(function string) boo
 	})
 }
 
-// dependsOn reports whether a node matches in e, or in the expression behind any of its columns.
+// dependsOn reports whether a node matches in e, or in the expression behind any of its columns. Of
+// a subquery, it searches only the select list.
 func dependsOn(u *semantics.Unit, e parse.Expr, matches func(*semantics.Unit, parse.Node) bool) (found bool) {
 	u.Walk(e, func(u *semantics.Unit, n parse.Node) bool {
 		found = found || matches(u, n)
 		if ref, ok := n.(*parse.ColumnRef); ok && !found {
 			inner, result := resultOf(u, ref)
 			found = result != parse.Expr(ref) && dependsOn(inner, result, matches)
+		}
+		if block, ok := n.(*parse.SelectStmt); ok {
+			found = found || slices.ContainsFunc(block.Items, func(item parse.SelectItem) bool {
+				return item.Expr != nil && dependsOn(u, item.Expr, matches)
+			})
+			return false
 		}
 		return !found
 	})

@@ -81,6 +81,11 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 	hidesInput := reader.seen[database.Name+"."+x.Tables[0].Name.Name] || hidesTable && a.reachesUnlistedTables()
 	lacksNames := len(target.defined) > 0 && a.Root.Open
 	if x.Temporary && (hidesInput || lacksNames) {
+		// The scratch table has the types of the query, and not those that the statement declares.
+		if edits := props.RoomForReplace(x.Query, b.env.Mode); len(target.defined) > 0 && !edits.Empty() {
+			return nil, errcode.New(errcode.Unsupported, "REPLACE() in this CREATE TEMPORARY TABLE ... SELECT",
+				"create the table first, and fill it with INSERT ... SELECT")
+		}
 		target = scratchTable(database)
 		op.Copy = string(b.src[:query.Start]) + " SELECT * FROM " + target.name
 	}

@@ -38,12 +38,20 @@ func returnsString(u *semantics.Unit, e parse.Expr) bool {
 		"REVERSE", "QUOTE", "HEX", "UNHEX", "TO_BASE64", "FROM_BASE64", "MD5", "SHA1", "SHA2", "GROUP_CONCAT",
 		"JSON_UNQUOTE",
 	}
-	if call, ok := e.(*parse.FuncCall); ok && call.Schema.Name == "" && slices.Contains(functions, call.Name) {
+	switch x := e.(type) {
+	case *parse.Collate:
 		return true
+	case *parse.Binary:
+		return x.Op == "||"
+	case *parse.FuncCall:
+		isCast := slices.Contains([]string{"CHAR", "CHARACTER", "NCHAR", "VARCHAR", "BINARY"}, x.CastType)
+		if isCast || x.Schema.Name == "" && slices.Contains(functions, x.Name) {
+			return true
+		}
 	}
 	// One string among the results of a choice makes strings of them all.
 	return u.TypeOf(e).Class == semantics.Text ||
-		slices.ContainsFunc(chosenOperands(e), func(operand parse.Expr) bool { return returnsString(u, operand) })
+		slices.ContainsFunc(returnedOperands(e), func(operand parse.Expr) bool { return returnsString(u, operand) })
 }
 
 // alwaysReturns reports whether all expressions whose result e may return match.

@@ -11,6 +11,16 @@ UPDATE ample JOIN brief ON brief.id = ample.k SET ample.v = COALESCE(UPPER(REPLA
 SELECT id, v FROM ample ORDER BY id
 UPDATE ample JOIN (SELECT id, REPLACE(v, '"', '()') r FROM brief) b ON b.id = ample.k SET ample.v = b.r
 SELECT id, v FROM ample ORDER BY id
+UPDATE ample JOIN brief ON brief.id = ample.k SET ample.v = NULLIF(REPLACE(brief.v, '"', '{}'), '')
+SELECT id, v FROM ample ORDER BY id
+UPDATE ample JOIN brief ON brief.id = ample.k SET ample.v = CAST(REPLACE(brief.v, '"', '--') AS CHAR)
+SELECT id, v FROM ample ORDER BY id
+UPDATE ample JOIN brief ON brief.id = ample.k SET ample.v = CAST(REPLACE(brief.k, '4', '44') AS DECIMAL(9, 2))
+SELECT id, v FROM ample ORDER BY id
+UPDATE ample SET v = (SELECT COUNT(*) FROM brief WHERE REPLACE(brief.v, '"', '') = 'ab' AND brief.id = ample.k)
+SELECT id, v FROM ample ORDER BY id
+INSERT INTO ample (id) SELECT k FROM (SELECT k, REPLACE(v, '"', '//') r FROM brief) d ON DUPLICATE KEY UPDATE v = d.r
+SELECT id, v FROM ample ORDER BY id
 INSERT INTO ample (id, v) SELECT id + 10, REPLACE(v, '"', '""') FROM brief
 INSERT INTO ample (id, u) SELECT id + 20, REPLACE(v, '"', '""') FROM brief
 INSERT INTO ample (id, v) SELECT a.id + 30, REPLACE(b.v, '"', '""') FROM brief a JOIN brief b ON b.id = a.k
