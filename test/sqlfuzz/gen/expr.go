@@ -261,7 +261,9 @@ func (g *Generator) subqueryCondition(s *scope) string {
 		op, r.scalar, r.unlimited = g.comparator(), true, false
 	}
 	// In a write, both flavors can fail or find the wrong rows when they search a grouped subquery.
-	r.noGroups = g.hidden != nil && !r.scalar
+	// MySQL can also reject the grouping expressions of one with several columns.
+	isSearchedByWrite := g.hidden != nil && !r.scalar
+	r.noGroups = isSearchedByWrite || len(left) > 1 && !g.mariaDB
 	for _, e := range left {
 		r.domains = append(r.domains, e.domain)
 	}

@@ -188,7 +188,7 @@ func (g *Generator) block(r request) query {
 	var items []string
 	var total []expr
 	for i, e := range sel.items {
-		if r.distinct && g.mariaDB && e.name == "bits" { // some plans turn it into digits
+		if r.distinct && e.name == "bits" { // some plans turn it into digits
 			e = g.asInteger(e)
 		}
 		if r.distinct {
