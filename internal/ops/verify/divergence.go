@@ -2,6 +2,7 @@ package verify
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"connectrpc.com/connect"
@@ -32,6 +33,20 @@ func (v *shardCheck) verifyReplica(ctx context.Context, t *topov1.Tablet) error 
 		v.setDivergence(ctx, t, &tabletv1.SetDivergenceRequest{OlderThan: durationpb.New(time.Since(begin))})
 	}
 	return err
+}
+
+// checkTerm returns an error if the shard has had a reparent since the attempt began. It must
+// follow the reads that have shown a difference. A former primary can keep its connection and lack
+// the new primary's writes, and the comparison would then blame the tablet that has the right rows.
+func (v *shardCheck) checkTerm(ctx context.Context) error {
+	current, _, err := v.Topo.Shard(ctx, v.shard.GetKeyspace(), v.shard.GetName())
+	if err != nil {
+		return err
+	}
+	if current.GetTerm() != v.shard.GetTerm() || current.GetPrimary() != v.shard.GetPrimary() {
+		return fmt.Errorf("shard %s has had a reparent during the comparison", v.path())
+	}
+	return nil
 }
 
 // markDiverged records the first difference of a replica with its agent.

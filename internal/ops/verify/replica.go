@@ -121,6 +121,11 @@ func (v *shardCheck) compareTable(
 		return nil
 	}
 	return pair.Compare(ctx, table.Table, after, func(p diff.Progress) error {
+		if len(p.Differences) > 0 {
+			if err := v.checkTerm(ctx); err != nil {
+				return err
+			}
+		}
 		var wrong []finding
 		for _, d := range p.Differences {
 			v.markDiverged(ctx, t, table.ID())
