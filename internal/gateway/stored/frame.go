@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // frame is one run of a program.
@@ -150,6 +151,35 @@ func (f *frame) assign(v *program.Variable, d datum, failure error) error {
 	return cmp.Or(failure, f.set(v, d))
 }
 
+// assignExpression evaluates an expression and assigns its value.
+func (f *frame) assignExpression(v *program.Variable, expression *program.SQL) error {
+	return f.asOneStatement(expression, func() error {
+		d, err := f.evaluate(expression, f.environment(), v.Type)
+		return f.assign(v, d, err)
+	})
+}
+
+// asOneStatement calls run, which evaluates s and assigns the result to variables. If that fails in
+// a procedure, a server also undoes what the stored functions in s have written.
+func (f *frame) asOneStatement(s *program.SQL, run func() error) error {
+	callsFunction := props.UsesOf(s.Tree, f.back.Mode)&props.CallsStored != 0
+	if f.within != "" || !callsFunction {
+		return run()
+	}
+	before, wasSecret, isRepeated := slices.Clone(f.locals), slices.Clone(f.isSecret), false
+	return f.atomically(true, func() error {
+		// An attempt that has met a deadlock has assigned NULL, and s may read that variable.
+		for i := 0; isRepeated && i < len(before); i++ {
+			if err := f.set(&program.Variable{Index: i}, before[i]); err != nil {
+				return err
+			}
+			f.isSecret[i] = wasSecret[i]
+		}
+		isRepeated = true
+		return run()
+	})
+}
+
 // assignColumn is assign for a column of NEW. It keeps as much as fits of a value that is rejected.
 func (f *frame) assignColumn(v *program.Variable, d datum, failure error) error {
 	if failure != nil {
@@ -234,8 +264,7 @@ func (f *frame) exec(stmt program.Stmt) (jump, error) {
 func (f *frame) simple(stmt program.Stmt) error {
 	switch x := stmt.(type) {
 	case *program.Assign:
-		d, err := f.evaluate(x.Value, f.environment(), x.Variable.Type)
-		return f.assign(x.Variable, d, err)
+		return f.assignExpression(x.Variable, x.Value)
 	case *program.Open:
 		return f.open(x.Cursor)
 	case *program.Fetch:
@@ -249,7 +278,7 @@ func (f *frame) simple(stmt program.Stmt) error {
 		f.closeCursor(x.Cursor)
 	case *program.SelectInto:
 		f.change = changeOf(x.Query.Tree)
-		return f.selectInto(x)
+		return f.asOneStatement(x.Query, func() error { return f.selectInto(x) })
 	case *program.Signal:
 		return f.signal(x)
 	case *program.Plain:
@@ -280,8 +309,7 @@ func (f *frame) block(b *program.Block) (next jump, err error) {
 				if first := d.Variables[0]; f.mariaDB && v != first {
 					return f.set(v, f.load(first))
 				}
-				initial, err := f.evaluate(d.Default, f.environment(), v.Type)
-				return f.assign(v, initial, err)
+				return f.assignExpression(v, d.Default)
 			})
 			if err != nil || next != (jump{}) {
 				return next, err

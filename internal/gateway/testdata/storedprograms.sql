@@ -670,3 +670,14 @@ UPDATE u JOIN timed ON timed.id = 2 SET u.s = REPLACE(timed.s, 'a', 'rs') WHERE 
 INSERT INTO u SELECT id, k, NULL FROM timed WHERE id = 1 ON DUPLICATE KEY UPDATE s = REPLACE(timed.s, 'a', 'tu')
 DELETE FROM timed WHERE id = 3
 UPDATE u JOIN t ON t.id = 1 SET u.s = RIGHT(JSON_SET(t.j, '$[1]', REPEAT('"', 40)), 9) WHERE u.id = 1
+
+@section a failed assignment undoes the writes of its function
+SET sql_mode = 'TRADITIONAL'; CREATE FUNCTION f(x INT) RETURNS CHAR(5) READS SQL DATA BEGIN INSERT INTO v SELECT x + COUNT(*) FROM u; RETURN IF(x < 60, 'word', '7'); END
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p(x INT) BEGIN DECLARE n INT DEFAULT 1; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET @i = @i + 1; SET n = f(x + 10); SELECT f(x + 20) INTO n; BEGIN DECLARE m INT DEFAULT f(x + 30); END; SET n = f(x + 70); SELECT n; END
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE q(x INT) SET x = f(x)
+CALL p(0)
+BEGIN
+CALL p(-200)
+CALL q(40)
+COMMIT
+CALL q(50)
