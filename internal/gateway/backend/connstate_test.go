@@ -83,7 +83,9 @@ func (f *fakeServer) serve(nc net.Conn, id uint32) {
 		packets := [][]byte{wire.AppendOK(nil, wire.OK{Status: wire.StatusAutocommit, Affected: 1}, login.Caps, false)}
 		sql := string(p[1:])
 		f.mu.Lock()
-		f.received = append(f.received, sql)
+		if !strings.Contains(sql, "@@SESSION.sql_mode AS BINARY") { // the pool checks each new connection
+			f.received = append(f.received, sql)
+		}
 		f.mu.Unlock()
 		switch {
 		case p[0] == wire.ComPing && f.inTxn.Load():

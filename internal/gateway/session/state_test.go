@@ -36,7 +36,8 @@ func (h *queryLog) take() []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	list := slices.DeleteFunc(h.list, func(q string) bool {
-		return strings.HasPrefix(q, "SET ") || strings.Contains(q, "read_only")
+		checksServer := strings.Contains(q, "read_only") || strings.Contains(q, "@@SESSION.sql_mode AS BINARY")
+		return strings.HasPrefix(q, "SET ") || checksServer
 	})
 	h.list = nil
 	return list

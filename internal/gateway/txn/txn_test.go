@@ -128,7 +128,8 @@ func (f *fake) answer(step string, id uint32, caps wire.Capability) ([]byte, boo
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	ok := wire.OK{Status: wire.StatusInTrans | wire.StatusAutocommit, Affected: 1}
-	if step == "signal" { // when these are sent depends on timing
+	// When signals are sent depends on timing. The pool reads the mode of each new connection.
+	if step == "signal" || strings.Contains(step, "@@SESSION.sql_mode AS BINARY") {
 		return wire.AppendOK(nil, ok, caps, false), true
 	}
 	if f.main != id {
