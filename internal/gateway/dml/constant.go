@@ -258,12 +258,29 @@ func specialValue(use plan.ValueUse, v []byte, source *catalog.Type, isEncoded b
 			return "using the YEAR 0000 as text"
 		}
 	default:
+		isLongDouble := from == doubles && exact.LongDoubleText(v) != nil
+		if isLongDouble && use.IsMySQLColumn && isPrinted(use) {
+			return "using a DOUBLE with this many digits as text"
+		}
 		// Between columns of one size, MySQL copies the bits, and neither rounds nor checks them.
 		if use.IsMySQLCopy && from == to && !fits(v, source, use.Target) {
 			return "copying a number that does not fit a column of type " + use.Target.SQL
 		}
 	}
 	return ""
+}
+
+// isPrinted reports whether a server may ask a number for its text. A CHAR or VARCHAR column is
+// given the number, and prints it by itself.
+func isPrinted(use plan.ValueUse) bool {
+	switch to := groupOf(use.Target); use.Role {
+	case plan.RoleStored:
+		return to.in(longTexts | longBytes)
+	case plan.RoleChosen:
+		return to.in(anyStrings)
+	}
+	ranksStrings := use.Reader == plan.ReadToRank && use.Role == plan.RoleOperand
+	return use.Reader == plan.ReadAsString || use.Reader == plan.ReadToConvert || ranksStrings
 }
 
 // fits reports whether a FLOAT or DOUBLE column of type target stores the number v unchanged.

@@ -17,9 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
-	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // A staging table is a temporary table with the columns of an INSERT's target, but without its
@@ -262,7 +260,7 @@ func (s *staging) fill(ctx context.Context, table *gather.Table) (err error) {
 	}
 	columns := slices.Clone(ins.listed)
 	for _, c := range s.sources {
-		table.Columns = append(table.Columns, c)
+		table.Columns = append(table.Columns, withRoom(c))
 		columns = append(columns, c.Name)
 	}
 	evaluateCalls, err := s.addCalls(ctx, table)
@@ -402,6 +400,18 @@ func (s *staging) applyStrictMode(ctx context.Context) error {
 	return failure
 }
 
+// withRoom returns a column that can hold every value of the expression from which a server has
+// derived c. A computed string can be longer than its type; see exact.Widened.
+func withRoom(c gather.Column) gather.Column {
+	switch c.Base {
+	case "varchar":
+		c.Type = catalog.ReportedType("longtext", c.Collation)
+	case "varbinary":
+		c.Type = catalog.ReportedType("longblob", "")
+	}
+	return c
+}
+
 // addCalls adds a column to table for each of the plan's Upsert.Calls. It returns the statement
 // that fills them, or "" if there are none.
 func (s *staging) addCalls(ctx context.Context, table *gather.Table) (string, error) {
@@ -471,11 +481,6 @@ func (s *staging) describeSources(ctx context.Context, query []byte) (err error)
 	sql := appendNames([]byte("WITH _pelorus_in"), names)
 	// The line break ends a comment at the end of the query.
 	sql = fmt.Appendf(sql, " AS (%s\n) SELECT %s FROM _pelorus_in LIMIT 0", query, strings.Join(names[listed:], ", "))
-	mode := s.ins.session.Mode()
-	if tree, err := parse.Parse(sql, mode); err == nil { // otherwise the server reports the error
-		edits := props.RoomForReplace(tree, mode)
-		sql = edits.Apply(nil, sql)
-	}
 	s.sources, err = s.gathered.Finisher().Workspace().Describe(ctx, sql)
 	// The client's mistake is a query with more or fewer columns than the INSERT lists.
 	if errno.Is(err, errno.ViewColumnCount) {

@@ -100,13 +100,7 @@ func (s *Session) runLocal(local *statement) error {
 		if s.shared.MariaDB {
 			s.startTimer(local)
 		}
-		// Each expression is a query of its own, so that a named lock or a subquery gets its shard.
-		for _, e := range st.Exprs {
-			if err := s.vars.Do(snap, e, sql); err != nil {
-				return s.fail(err)
-			}
-		}
-		return s.sendOK()
+		return s.sendOutcome(s.vars.Do(snap, st, sql))
 	case *parse.ShowStmt:
 		// A server may evaluate the condition.
 		if err := s.back.AdmitVisibleText(); err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -232,6 +233,11 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 	}
 	s.AddWarnings(r.Warnings)
 	return nil
+}
+
+// AsOneStatement implements variables.Session.
+func (s *Session) AsOneStatement(tree parse.Statement, run func() error) error {
+	return s.code.AsOneStatement(tree, run)
 }
 
 // AddWarnings adds to the warnings of a statement that the session runs itself.

@@ -60,6 +60,7 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		if exceedsBigint(d) && r.isReadAsInteger(s, ref.Span) {
 			return nil, refuse("a FLOAT beyond the range of BIGINT that is used as an integer")
 		}
+		d = r.asJSONElement(d, s.Tree, ref.Span)
 		d = r.inContext(d, s, ref.Span, env.showsItems)
 		place, err := r.placeOf(d, s, ref, env)
 		if err != nil {
@@ -270,8 +271,12 @@ func parentOf(tree parse.Statement, at parse.Span) (parent parse.Node) {
 }
 
 // inContext returns the bytes of a BIT where a server reads it as a string. No literal is both
-// those and a number. Likewise it returns a FLOAT as a DOUBLE where that becomes an integer.
+// those and a number. Likewise it returns a FLOAT as a DOUBLE where that becomes an integer, and a
+// long DOUBLE as its text.
 func (r *Runner) inContext(d datum, s *program.SQL, at parse.Span, showsItems bool) datum {
+	if text := d.longDoubleText(r.mariaDB); text != nil && r.printsNumber(s, at) {
+		return datum{data: fmt.Appendf(nil, "CONCAT('%s')", text)}
+	}
 	if d.typ != nil && d.typ.Kind == value.KindFloat && r.isReadAsInteger(s, at) {
 		return datum{typ: typeNamed("double"), data: d.data}
 	}
@@ -295,6 +300,15 @@ func (r *Runner) inContext(d datum, s *program.SQL, at parse.Span, showsItems bo
 		return datum{data: fmt.Appendf(nil, "_latin1 x'%x'", bytesOfBit(d.data, d.typ))}
 	}
 	return datum{typ: typeNamed("longblob"), data: bytesOfBit(d.data, d.typ)}
+}
+
+// printsNumber reports whether a server converts the number at a place to a string.
+func (r *Runner) printsNumber(s *program.SQL, at parse.Span) bool {
+	parent := parentOf(s.Tree, at)
+	if call, ok := parent.(*parse.FuncCall); ok && (call.Name == "CAST" || call.Name == "CONVERT") {
+		return slices.Contains([]string{"", "CHAR", "CHARACTER", "NCHAR", "BINARY"}, call.CastType)
+	}
+	return !addsInterval(parent) && r.isReadAsString(s, at, false)
 }
 
 func addsInterval(n parse.Node) (ok bool) {

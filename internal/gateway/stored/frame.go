@@ -13,7 +13,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
-	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // frame is one run of a program.
@@ -159,11 +158,10 @@ func (f *frame) assignExpression(v *program.Variable, expression *program.SQL) e
 	})
 }
 
-// asOneStatement calls run, which evaluates s and assigns the result to variables. If that fails in
-// a procedure, a server also undoes what the stored functions in s have written.
+// asOneStatement calls run, which evaluates s and assigns the results to variables. If that fails
+// in a procedure, a server also undoes what the stored functions in s have written.
 func (f *frame) asOneStatement(s *program.SQL, run func() error) error {
-	callsFunction := props.UsesOf(s.Tree, f.back.Mode)&props.CallsStored != 0
-	if f.within != "" || !callsFunction {
+	if f.within != "" || !f.callsFunction(s.Tree) {
 		return run()
 	}
 	before, wasSecret, isRepeated := slices.Clone(f.locals), slices.Clone(f.isSecret), false
@@ -539,7 +537,8 @@ func (f *frame) selectInto(x *program.SelectInto) error {
 	if err != nil {
 		return err
 	}
-	rows, err := f.read(reading{sql: sql, targets: toTypes(types...), maxRows: 2})
+	isUserVariable := func(i int) bool { return i < len(x.Into) && x.Into[i].Variable == nil }
+	rows, err := f.read(reading{sql: sql, targets: toTypes(types...), keepsCollation: isUserVariable, maxRows: 2})
 	if err != nil {
 		return err
 	}

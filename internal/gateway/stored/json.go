@@ -3,10 +3,12 @@ package stored
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
@@ -59,6 +61,45 @@ func (r *Runner) hasJSONCheck(db *catalog.Database, column *program.Variable) (b
 	count, err := r.readRow(program.NewSQL([]byte(query), tree, noVariables), environment{}, anyType, false)
 	r.jsonColumns[column] = err == nil && string(count[0].data) == "1"
 	return r.jsonColumns[column], err
+}
+
+// asJSONElement returns a constant that MySQL puts into a JSON document as it would the variable at
+// a place. It returns d if d's own literal does that, or if no JSON function embeds the variable.
+//
+// A document shows a BIT or a binary string in Base64, together with the number of its type. Every
+// constant has the type VARBINARY, so the result is a string with the text that the document shows.
+func (r *Runner) asJSONElement(d datum, tree parse.Statement, at parse.Span) datum {
+	if d.isNull() || !r.needsTypeInJSON(d.typ, tree, at) {
+		return d
+	}
+	data, columnType := d.data, wire.TypeBlob
+	switch {
+	case d.typ.Kind == value.KindGeometry:
+		return datum{data: []byte("ST_AsGeoJSON(" + d.hex("_binary") + ")")}
+	case d.typ.Kind == value.KindBit:
+		data, columnType = bytesOfBit(d.data, d.typ), wire.TypeBit
+	case d.typ.Base == "binary":
+		columnType = wire.TypeString
+	}
+	return datum{data: fmt.Appendf(nil, "CONCAT('base64:type%d:', TO_BASE64(x'%x'))", columnType, data)}
+}
+
+// needsTypeInJSON reports whether the expression at a place becomes a part of a document, in which
+// MySQL treats a value of type t, which may be nil, differently from its literal.
+func (r *Runner) needsTypeInJSON(t *catalog.Type, tree parse.Statement, at parse.Span) bool {
+	if r.mariaDB || t == nil {
+		return false
+	}
+	isOtherBinary := t.Kind == value.KindBytes && t.Base != "varbinary"
+	if !isOtherBinary && t.Kind != value.KindBit && t.Kind != value.KindGeometry {
+		return false
+	}
+	return isArgument(tree, at, func(function string, position int) bool {
+		if function == "JSON_ARRAYAGG" || function == "JSON_OBJECTAGG" && position == 1 {
+			return true
+		}
+		return embedsValue(function, position) && !takesDocument(function, position)
+	})
 }
 
 // takesDocument reports whether a function parses its argument at a position, whatever its type.

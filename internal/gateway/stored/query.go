@@ -2,7 +2,6 @@ package stored
 
 import (
 	"cmp"
-	"encoding/hex"
 	"fmt"
 	"slices"
 	"strconv"
@@ -310,9 +309,13 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	// The CASE below would give the result another type.
+	if !s.isConstant && c.needsTypeInJSON(&s.function.Def.Returns, c.sql.Tree, at) {
+		return "", refuse("a JSON document with the binary result of function " + s.function.Def.Name + " for each row")
+	}
 	null, err := c.resultSQL(s, datum{typ: &s.function.Def.Returns}, use)
 	inPlace := func(d datum) (datum, error) {
-		d = c.inContext(d, c.sql, at, !isRead)
+		d = c.inContext(c.asJSONElement(d, c.sql.Tree, at), c.sql, at, !isRead)
 		return c.withDateType(d, place{sql: c.sql, at: at, use: use, showsItems: !isRead})
 	}
 	if d, isKnown := s.results[""]; isKnown && s.isConstant {
@@ -359,125 +362,12 @@ func (c *caller) resultSQL(s *site, d datum, use program.Use) (string, error) {
 	if err != nil || isExact || s.yields {
 		return sql, err
 	}
-	return c.hideString(d)
-}
-
-// keySQL returns an expression that encodes the arguments of a call exactly, in letters and digits.
-// Each argument is "z" for NULL, or a letter for its form followed by its value, and ends with "_".
-func (c *caller) keySQL(s *site) (string, error) {
-	// The result of lookup has up to this many copies of an argument, so nested calls grow
-	// exponentially.
-	const copies = 9
-	size := growingText{runner: c.Runner}
-	defer size.release()
-	var parts []string
-	for i, arg := range s.call.Args {
-		var edits parse.Edits
-		if _, err := c.replaceCalls(&edits, arg, new(arg.Range().Start)); err != nil {
-			return "", err
-		}
-		text := "(" + string(edits.Apply(nil, arg.Range().Text(c.sql.Text))) + ")"
-		if err := size.add(copies * len(text)); err != nil {
-			return "", err
-		}
-		t := &s.function.Def.Params[i].Type
-		text, err := c.asArgument(text, arg, t, s.function.Def.Name)
-		if err != nil {
-			return "", err
-		}
-		// Numbers and times have the character set binary. CHARSET does not evaluate its argument.
-		probe := text
-		other := "CONCAT('b', HEX(CAST(" + text + " AS BINARY)))"
-		switch {
-		case isFloating(t):
-			other = "CONCAT('d', CAST(" + text + " AS DOUBLE))"
-		case takesNumber(t):
-			other = "CONCAT('n', TRIM(TRAILING '0' FROM CAST(" + text + " AS DECIMAL(65, 30))))"
-		case t.Kind == value.KindBytes:
-			parts = append(parts, "IFNULL("+other+", 'z')", "'_'")
-			continue
-		case contains(arg, c.mayDivide):
-			return "", refuse("a quotient as an argument that function " + s.function.Def.Name + " takes as a string")
-		default: // so has MySQL's JSON, whose text is UTF-8
-			probe = "CONCAT(" + text + ")"
-		}
-		parts = append(parts, fmt.Sprintf("IFNULL(IF(CHARSET(%[3]s) = 'binary', %[2]s, "+
-			"CONCAT('s', HEX(CONVERT(%[1]s USING utf8mb4)))), 'z')", text, other, probe), "'_'")
+	variable, err := c.hideString(d)
+	// MariaDB would read a user variable as a number without the warning that a strict mode needs.
+	if c.mariaDB {
+		return "CONCAT(" + variable + ")", err
 	}
-	return "CONCAT(" + strings.Join(parts, ", ") + ")", nil
-}
-
-// asArgument returns the text of an argument in the form in which a parameter of a function
-// receives it. It asks a server for the argument's type if that can matter.
-func (c *caller) asArgument(text string, arg parse.Expr, parameter *catalog.Type, function string) (string, error) {
-	arg = semantics.Unparen(arg)
-	_, isColumn := arg.(*parse.ColumnRef)
-	mayBeMember := takesNumber(parameter) && isColumn && contains(c.sql.Tree, c.hasMemberColumn)
-	mayHideDigits := !takesNumber(parameter) && computesNumber(arg) && !c.isString(c.sql, arg)
-	if !mayBeMember && !mayHideDigits {
-		return text, nil
-	}
-	t, err := c.comparedType(c.sql, arg, environment{})
-	switch {
-	case err != nil:
-		return "", err
-	case mayBeMember && isMember(t):
-		return "(" + text + " + 0)", nil
-	case mayHideDigits && t.Kind == value.KindDecimal && t.Scale > 0:
-		return "", refuse("a computed DECIMAL as an argument that function " + function + " takes as a string")
-	}
-	return text, nil
-}
-
-// computesNumber reports whether an expression is arithmetic, or a choice between values.
-func computesNumber(e parse.Expr) bool {
-	switch x := e.(type) {
-	case *parse.Binary:
-		return slices.Contains([]string{"+", "-", "*", "MOD"}, x.Op) && !addsInterval(x)
-	case *parse.FuncCall:
-		if slices.Contains([]string{"SUM", "GREATEST", "LEAST"}, x.Name) {
-			return true
-		}
-	}
-	results, _ := resultsOf(e)
-	return results != nil
-}
-
-// argumentsOf decodes a key.
-func (s *site) argumentsOf(key string) (arguments []datum, _ error) {
-	fields := strings.Split(strings.TrimSuffix(key, "_"), "_")
-	malformed := errcode.New(errcode.InternalFault, "a server has noted malformed arguments of a stored function")
-	if len(fields) != len(s.function.Def.Params) || slices.Contains(fields, "") {
-		return nil, malformed
-	}
-	for i, field := range fields {
-		form, text := field[0], field[1:]
-		if form != 'z' && strings.Trim(text, "0123456789ABCDEFe.+-") != "" {
-			return nil, malformed
-		}
-		data, _ := hex.DecodeString(text) // only the forms that have bytes use it
-		to, d := &s.function.Def.Params[i].Type, datum{}
-		switch form {
-		case 'd':
-			d = datum{typ: typeNamed("double"), data: []byte(text)}
-		case 'n':
-			// The key does not show whether it was a DOUBLE, which a server rounds to the even
-			// integer.
-			if whole, isHalf := strings.CutSuffix(text, ".5"); isHalf && isInteger(to) && whole[len(whole)-1]%2 == 0 {
-				return nil, refuse("the argument " + text + " for an integer parameter of " + s.function.Def.Name)
-			}
-			d = datum{typ: typeNamed("decimal(65,30)"), data: []byte(strings.TrimSuffix(text, "."))}
-		case 's':
-			d = textDatum(string(data))
-		case 'b':
-			d = datum{typ: typeNamed("longblob"), data: append([]byte{}, data...)}
-			if isASCII(data) && to.Kind != value.KindBytes {
-				d = textDatum(string(data))
-			}
-		}
-		arguments = append(arguments, d)
-	}
-	return arguments, nil
+	return variable, err
 }
 
 // callInAdvance evaluates the calls that need no run of the query to be found.

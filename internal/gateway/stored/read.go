@@ -47,6 +47,8 @@ type source struct {
 	isField bool // see datum
 	// emptyIsInvalid is true for an ENUM column in which the empty string is the error value.
 	emptyIsInvalid bool
+	// hasCollation is true if a string in exactForm comes with its collation.
+	hasCollation bool
 }
 
 // items returns the expressions that select a column.
@@ -62,6 +64,9 @@ func (s source) items(column string) []string {
 		items := []string{exact.Bytes(exact.Unpadded(column, t), t), "CAST(CHARSET(" + column + ") AS BINARY)"}
 		if t.Kind != value.KindString {
 			items = append(items, column+" | 0")
+		}
+		if s.hasCollation {
+			items = append(items, "CAST(COLLATION("+column+") AS BINARY)")
 		}
 		return items
 	case t.Kind == value.KindJSON, t.Kind == value.KindBit:
@@ -86,13 +91,14 @@ func (s source) decode(fields [][]byte) datum {
 		if t.Kind != value.KindString {
 			d.number = fields[2]
 		}
+		if s.hasCollation {
+			d.typ = new(catalog.ReportedType("longtext", string(fields[s.width()-1])))
+		}
 	case s.form != textForm && isTimestamp(t):
 		d.number = fields[1]
 	case s.form == exactForm:
 	case s.emptyIsInvalid && len(d.data) == 0:
 		d.number = []byte("0")
-	case t.Kind == value.KindJSON:
-		d.data = append([]byte("{};"), d.data...) // see exact.PlainJSON
 	case t.Kind == value.KindBit:
 		var n uint64
 		for _, b := range d.data {
@@ -254,6 +260,9 @@ type reading struct {
 	sql []byte
 	// targets returns the types that the values of a column are assigned to.
 	targets func(column int) []*catalog.Type
+	// keepsCollation, unless it is nil, reports whether a column goes to a user variable, which
+	// takes the collation of a string.
+	keepsCollation func(column int) bool
 	// isStored is true if a server would store the result before it assigns any value, as for a
 	// cursor.
 	isStored bool
@@ -325,6 +334,11 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 		storesInstant := (r.mariaDB || q.isDefault) && !dialect.HasFixedZone
 		if storesInstant && isClock(item) && slices.ContainsFunc(q.targets(i), isTimestamp) {
 			sources[i] = source{typ: typeNamed(fmt.Sprintf("timestamp(%d)", sources[i].typ.Scale)), form: clockForm}
+		}
+		// MySQL's JSON has a fixed collation, which sourceOf has given it.
+		needsCollation := q.keepsCollation != nil && q.keepsCollation(i) && isText(typeOf(col))
+		if needsCollation {
+			sources[i].form, sources[i].hasCollation = exactForm, true
 		}
 		_, isColumn := item.(*parse.ColumnRef)
 		sources[i].isField = q.isStored || isColumn || item == nil
@@ -425,8 +439,14 @@ func (r *Runner) sourceOf(col wire.Column, targets []*catalog.Type, dialect vari
 	case t.Base == "timestamp":
 		isExact = dialect.HasFixedZone || !anyTarget(isTimestamp)
 	case t.Kind == value.KindJSON:
-		keepsText := dialect.Results == "" || dialect.Results == "utf8mb4"
-		isExact = keepsText && !anyTarget(func(to *catalog.Type) bool { return to.Kind == value.KindJSON })
+		// Parsing the text again would turn 19.90 into 19.9, and a date into a string. So only a
+		// string can take the text, and it must get it as a string.
+		isSentUnchanged := dialect.Results == "" || dialect.Results == "utf8mb4"
+		isNoString := func(to *catalog.Type) bool { return to.Kind != value.KindString && to.Kind != value.KindBytes }
+		if isSentUnchanged && len(targets) > 0 && !anyTarget(isNoString) {
+			return source{typ: textType(), charset: "utf8mb4"}
+		}
+		isExact = false
 	case t.Kind == value.KindBit: // MIN(b) has this type too, but may be sent as digits
 		isExact = col.OrgTable != ""
 	case isText(t):
@@ -538,6 +558,11 @@ func (r *Runner) exactQuery(
 	}
 	if !needsOuterQuery && edits.Empty() {
 		return nil, width, nil
+	}
+	if needsOuterQuery {
+		if err := r.widenStrings(&edits, query, cols, q.sql); err != nil {
+			return nil, 0, err
+		}
 	}
 	sql := edits.Apply(nil, q.sql)
 	if !needsOuterQuery {

@@ -235,6 +235,23 @@ func (f *frame) call(s *program.SQL, call *parse.CallStmt, procedure *plan.Routi
 		return raise(errno.ResultSetNotAllowed, "PROCEDURE %s can't return a result set in the given context", name)
 	}
 	targets := make([]program.Target, len(call.Args))
+	err = f.asOneStatement(s, func() error { return f.passArguments(s, call, procedure, callee, marks, targets) })
+	if err != nil {
+		return err
+	}
+	if err := callee.runRoutine(procedure); err != nil {
+		return err
+	}
+	return f.returnParameters(callee, procedure.Def, targets, marks)
+}
+
+// passArguments assigns the arguments of a CALL to the parameters of callee. It fills targets with
+// the variable that each argument consists of, if any.
+func (f *frame) passArguments(
+	s *program.SQL, call *parse.CallStmt, procedure *plan.Routine, callee *frame, marks map[int]Placeholder,
+	targets []program.Target,
+) error {
+	name := procedure.Database.Name + "." + procedure.Def.Name
 	for i, e := range call.Args {
 		param, local := procedure.Def.Params[i], callee.program.Locals[i]
 		mark, isMarked := marks[i]
@@ -262,10 +279,7 @@ func (f *frame) call(s *program.SQL, call *parse.CallStmt, procedure *plan.Routi
 			return err
 		}
 	}
-	if err := callee.runRoutine(procedure); err != nil {
-		return err
-	}
-	return f.returnParameters(callee, procedure.Def, targets, marks)
+	return nil
 }
 
 // returnParameters passes on the values of the OUT and INOUT parameters of a procedure that has

@@ -326,6 +326,39 @@ func (r *Runner) pace() error {
 	return r.back.Interrupted()
 }
 
+// AsOneStatement calls run, which evaluates the expressions of a SET or DO one at a time. If run
+// fails, it undoes what the stored functions of the earlier expressions have written.
+func (r *Runner) AsOneStatement(tree parse.Statement, run func() error) error {
+	// The enclosing statement of a function or trigger does that.
+	if r.within != "" || !r.callsFunction(tree) {
+		return run()
+	}
+	if r.depth == 0 {
+		r.hasSignaled = false
+	}
+	return r.atomically(true, run)
+}
+
+// callsFunction reports whether a statement may call a stored function, also through a view.
+func (r *Runner) callsFunction(tree parse.Node) bool {
+	seen := map[*catalog.Table]bool{}
+	var isCall func(parse.Node) bool
+	isCall = func(n parse.Node) bool {
+		ref, isTable := n.(*parse.TableRef)
+		if !isTable {
+			return r.isStoredCall(n)
+		}
+		def := r.tableNamed(ref.Table)
+		if def == nil || def.View == nil || seen[def] {
+			return false
+		}
+		seen[def] = true
+		query := r.parseView(r.databaseOf(ref.Table), def)
+		return query == nil || contains(query, isCall)
+	}
+	return contains(tree, isCall)
+}
+
 // atomically makes run one statement: it has one time, and leaves no rows changed if it fails.
 func (r *Runner) atomically(writes bool, run func() error) error {
 	// The enclosing statement fails and is undone too, unless a handler catches the error.

@@ -128,7 +128,7 @@ func (d datum) literal(use program.Use, column *catalog.Type, mariaDB bool) (sql
 	case isTemporal(t):
 		sql, err = d.timeSQL(use, column, mariaDB)
 	case takesNumber(t):
-		sql, err = d.numberSQL(use, column, asNumber)
+		sql, err = d.numberSQL(use, column, asNumber, mariaDB)
 	case t.Kind == value.KindNull && t.Base != "null": // MariaDB's UUID, INET4 and INET6
 		sql = "CAST(" + d.hex("_ascii") + " AS " + t.Base + ")"
 	case use == program.Stored, use == program.Compared && column != nil && !isText(column), t.Kind != value.KindBytes:
@@ -227,7 +227,7 @@ func (d datum) memberNumber() (sql string, isExact bool, err error) {
 	return strconv.FormatUint(n, 10), true, nil
 }
 
-func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber bool) (string, error) {
+func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber, mariaDB bool) (string, error) {
 	t, text := d.typ, cmp.Or(string(d.data), "NULL")
 	isPlain := use == program.Stored || use == program.Compared
 	if isFloating(t) && !d.isNull() && !strings.Contains(text, "e") {
@@ -248,6 +248,8 @@ func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber bool) (
 		return d.bits(), nil
 	case isFloating(t) && strings.Contains(t.SQL, ",") && mayBecomeText: // it is printed with its scale
 		return fmt.Sprintf("ROUND(CAST(%s AS DOUBLE), %d)", text, t.Scale), nil
+	case storesInLongString && d.longDoubleText(mariaDB) != nil:
+		return "'" + string(d.longDoubleText(mariaDB)) + "'", nil
 	case t.Kind == value.KindFloat && storesInLongString:
 		return "CONCAT(CAST(" + text + " AS FLOAT))", nil
 	case t.Kind == value.KindFloat && (mayBecomeText || d.isNull()): // it is printed with six digits
@@ -264,6 +266,16 @@ func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber bool) (
 		return "CAST(" + text + " AS SIGNED)", nil
 	}
 	return "CAST(" + text + " AS UNSIGNED)", nil
+}
+
+// longDoubleText is exact.LongDoubleText. It returns nil for any other value than a DOUBLE without
+// a fixed number of decimals on MySQL.
+func (d datum) longDoubleText(mariaDB bool) []byte {
+	isPlainDouble := d.typ != nil && d.typ.Kind == value.KindDouble && d.typ.Length == 0
+	if mariaDB || !isPlainDouble || d.typ.Zerofill {
+		return nil
+	}
+	return exact.LongDoubleText(d.data)
 }
 
 // bits returns a BIT as the literal for its bytes.

@@ -761,12 +761,12 @@ INSERT INTO pa (id, n, m, u, e, f) VALUES (1, 1, 0, '9', '3', '9'), (4, 2, 0, '9
 INSERT INTO pb VALUES (6, 1, 1, 'x', '3', '9', 0, 0.1), (2, 4, 2, 'y', '1', '8', 0, 0.1)
 @refused UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.u = CONCAT(pa.u), pa.m = FIND_IN_SET(pa.u, pb.f)
 UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.w = pa.n | pb.f
-UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.w = pa.n + pb.e
+@refused UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.w = pa.n + pb.e
 UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.m = CONCAT(pa.n, pb.e)
 UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.w = (pa.n = pb.e)
 @mysql UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.u = CONCAT(3), pa.m = (pa.u = pb.e)
 UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.m = IF(pa.n, pb.e, 0)
-UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.w = GREATEST(pa.n * 0, pb.fl)
+@refused UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.w = GREATEST(pa.n * 0, pb.fl)
 UPDATE pa JOIN pb ON pb.k = pa.id SET pa.m = COALESCE(pb.e)
 UPDATE pa JOIN pb ON pb.k = pa.id SET pa.m = IF(pb.n, pb.e, pb.e)
 UPDATE pa JOIN pb ON pb.k = pa.id SET pa.m = pb.e, pa.b = pb.e, pa.y = pb.e, pa.e = pb.e, pa.f = pb.f
@@ -870,8 +870,8 @@ INSERT INTO qb VALUES (6, 1, 1, 'x', 'x', '3', '9', 0, 0.1, 0.1, 1.5, 7, 65, 202
 @refused UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.u = CONCAT(qa.u), qa.m = (qa.u = qb.ub)
 UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.m = 10 + (IF(qa.n, qb.ub, '') = 'X')
 UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.m = 20 + (qa.u = qb.u)
-UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.db = CONCAT(qa.n, qb.fl)
-UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.w = CONCAT(qa.n, qb.fl, ' ', qb.db)
+@refused UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.db = CONCAT(qa.n, qb.fl)
+@refused UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.w = CONCAT(qa.n, qb.fl, ' ', qb.db)
 @refused UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.w = CONCAT(qa.n, qb.fx)
 @refused UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.w = CONCAT(qa.n, qb.z)
 @refused UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.w = CONCAT(qa.n, qb.b, qb.y, qb.dt)
@@ -885,7 +885,7 @@ UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = qb.fx
 UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = qb.db
 @refused UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = qb.b
 UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = COALESCE(qb.fl)
-UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = -qb.fl
+@refused UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = -qb.fl
 UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = (SELECT fl FROM qb x WHERE x.id = 2)
 UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = COALESCE((qb.n - 1) / 3)
 UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = IF(qb.n = 1, qb.n / 3, 1)
@@ -895,7 +895,7 @@ UPDATE qa JOIN qb ON qb.k = qa.id SET qa.d = COALESCE(qb.fl)
 UPDATE qa JOIN qb ON qb.k = qa.id SET qa.e = qb.e WHERE qa.id = 4
 UPDATE qa JOIN qb ON qb.k = qa.id SET qa.e = qb.n
 UPDATE qa JOIN qb ON qb.k = qa.id SET qa.ts = qb.dt
-UPDATE qa JOIN qb ON qb.k = qa.id SET qa.m = qb.e + 0.5 * qb.f
+@refused UPDATE qa JOIN qb ON qb.k = qa.id SET qa.m = qb.e + 0.5 * qb.f
 -- MariaDB adds a note when it rounds a quotient for its own temporary table.
 @mariadb UPDATE qa JOIN (SELECT k, n / 4 AS q FROM qb) x ON x.k = qa.id SET qa.d = x.q, qa.w = x.q
 @mysql UPDATE qa JOIN (SELECT k, n / 3 AS q, e, fl FROM qb) x ON x.k = qa.id SET qa.d = x.q, qa.w = x.q, qa.db = x.fl
@@ -960,3 +960,76 @@ CREATE FUNCTION sq() RETURNS bigint NO SQL RETURN `connection_id`()
 SELECT sq() = CONNECTION_ID(), `connection_id`() = CONNECTION_ID()
 CREATE PROCEDURE sdyn(q text) BEGIN SET @q = q; PREPARE sp FROM @q; EXECUTE sp; END
 CALL sdyn('SELECT LEFT(USER(), 5)')
+
+@section numbers and bytes in JSON documents
+CREATE TABLE ja (id int PRIMARY KEY, m decimal(20,2), d double, n decimal(30,18), r text, j json) /*!999999 SHARD BY (id) */
+CREATE TABLE jb (id int PRIMARY KEY, f bit(1), u binary(2), l blob, v varbinary(3), g point) /*!999999 SHARD BY (id) */
+CREATE TABLE j_log (id int PRIMARY KEY, r text)
+CREATE TRIGGER ja_in BEFORE INSERT ON ja FOR EACH ROW BEGIN SET NEW.r = JSON_OBJECT('m', NEW.m, 'd', NEW.d);
+  SET NEW.n = JSON_EXTRACT(JSON_ARRAY(1.123456789012345678), '$[0]'); REPLACE INTO j_log VALUES (NEW.id, NEW.r); END
+CREATE TRIGGER ja_up AFTER UPDATE ON ja FOR EACH ROW REPLACE INTO j_log VALUES (NEW.id, NEW.r)
+INSERT INTO ja (id, m, d) VALUES (1, 19.90, 10e0 / 11), (4, 12345678901234567.89, 1e0 / 70000)
+UPDATE ja SET r = JSON_ARRAY(d, m), j = JSON_OBJECT('d', d, 'm', m)
+UPDATE ja SET r = j
+CREATE PROCEDURE j_read(OUT o text) BEGIN DECLARE v text; DECLARE w blob; DECLARE c CURSOR FOR SELECT j FROM ja ORDER BY id;
+  SELECT j, j, r COLLATE utf8mb4_bin INTO v, @j, @r FROM ja WHERE m < 100; OPEN c; FETCH c INTO w; SET o = JSON_ARRAY(1.50);
+  SELECT v, w, @j, COLLATION(@j), COLLATION(@r); END
+CALL j_read(@o)
+SELECT @o
+@mysql CREATE FUNCTION j_text(j json) RETURNS text READS SQL DATA RETURN CONCAT(j, (SELECT COUNT(*) FROM ja))
+@mysql SELECT id, j_text(j), j_text(j->'$.m'), j_text(CONCAT('[', id, '.50]')) FROM ja ORDER BY id
+@mysql @refused SELECT j_text(JSON_ARRAYAGG(m)) FROM ja
+@mysql CREATE TRIGGER jb_in AFTER INSERT ON jb FOR EACH ROW
+  REPLACE INTO j_log VALUES (NEW.id, JSON_SET(JSON_ARRAY(NEW.f, NEW.u, NEW.l, NEW.v, NEW.g), '$[5]', NEW.f))
+INSERT INTO jb VALUES (2, 1, 'a', REPEAT('b', 100), 'c', POINT(1, 2)), (6, 0, NULL, '', NULL, NULL)
+
+@section a failed statement undoes its functions
+CREATE TABLE fa (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE fh (id int PRIMARY KEY)
+CREATE FUNCTION fa_add(n int) RETURNS int DETERMINISTIC MODIFIES SQL DATA BEGIN INSERT INTO fa VALUES (n), (n + 3); RETURN 1000; END
+CREATE FUNCTION fh_add(n int) RETURNS int DETERMINISTIC MODIFIES SQL DATA BEGIN INSERT INTO fh VALUES (n); RETURN 1000; END
+CREATE FUNCTION fa_word() RETURNS varchar(9) READS SQL DATA RETURN (SELECT CONCAT('abc', COUNT(*)) FROM fa)
+CREATE PROCEDURE fa_tiny(a tinyint) INSERT INTO fa VALUES (50), (51)
+CREATE PROCEDURE fa_twice(a int, b int) BEGIN INSERT INTO fa VALUES (a + b); INSERT INTO fa VALUES (a + b); END
+@plain CALL fa_tiny(fa_add(1))
+@plain CALL fa_twice(fa_add(1), fa_add(1))
+@plain CALL fa_twice(fa_add(1), fa_add(2))
+@plain SET @a = fh_add(1), @b = fh_add(1)
+@plain SET @a = fa_add(11), @b = fa_add(11)
+@plain SET sql_mode = CONCAT('x', fa_add(11))
+@mysql @plain DO fh_add(1), fa_add(11), fh_add(1)
+@plain SET @a = fh_add(2), @b = fa_add(21)
+BEGIN
+@plain INSERT INTO fh VALUES (7)
+@plain SET @a = fh_add(1), @b = fa_add(11), @c = fa_add(11)
+@plain DO fh_add(3), fa_add(31)
+COMMIT
+@mysql CREATE VIEW fh_added AS SELECT fh_add(4) AS x
+@mariadb CREATE VIEW fh_added AS SELECT 1000 AS x
+CREATE PROCEDURE fa_goes_on() BEGIN DECLARE s tinyint; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET @errors = @errors + 1;
+  SET @errors = 0; SELECT COUNT(*) INTO s FROM fa; SELECT x INTO s FROM fh_added; DO fa_add(41), fa_add(41); CALL fa_tiny(fa_add(61));
+  SET s = fa_word() + 1; SELECT s, @errors; END
+CALL fa_goes_on()
+
+@section long strings in the gateway's derived tables
+CREATE TABLE la (id int PRIMARY KEY, d double, s varchar(10), at timestamp NULL) /*!999999 SHARD BY (id) */
+CREATE TABLE lb (id int PRIMARY KEY, t text, b blob, at timestamp NULL) /*!999999 SHARD BY (id) */
+CREATE TABLE l_log (id int PRIMARY KEY, t text)
+CREATE VIEW l_view AS SELECT id, REPLACE(s, ',', ', ') AS r, CONCAT(d) AS c, at FROM la
+CREATE TRIGGER la_in AFTER INSERT ON la FOR EACH ROW REPLACE INTO l_log VALUES (NEW.id, CONCAT_WS('|', NEW.d, CAST(NEW.d AS CHAR)))
+CREATE TRIGGER la_up AFTER UPDATE ON la FOR EACH ROW REPLACE INTO l_log VALUES (NEW.id, NEW.d)
+CREATE TRIGGER lb_in AFTER INSERT ON lb FOR EACH ROW REPLACE INTO l_log VALUES (NEW.id, NEW.t)
+CREATE TRIGGER lb_up AFTER UPDATE ON lb FOR EACH ROW REPLACE INTO l_log VALUES (NEW.id, NEW.t)
+INSERT INTO la VALUES (1, -1.2345678901234568e-15, 'a,b,c,d,e,', '2020-01-01'), (4, -1e0 / 7000, ',,,,,,,,,,', NULL)
+UPDATE la SET at = NULL
+CREATE PROCEDURE l_read() BEGIN DECLARE v, u text; DECLARE b blob; DECLARE i int; DECLARE t timestamp;
+  SELECT r, c INTO v, b FROM l_view WHERE id = 1 HAVING r > '' ORDER BY r; SET u = (SELECT r FROM l_view WHERE id = 4); SELECT v, u, b;
+  SELECT * INTO i, v, b, t FROM l_view ORDER BY id LIMIT 1; SELECT v, b;
+  SELECT x.*, y.* INTO i, v, b, t, i, u FROM l_view x JOIN l_log y ON y.id = x.id WHERE x.id = 4; SELECT v, b, u; END
+CALL l_read()
+SET NAMES latin1
+CALL l_read()
+INSERT INTO lb SELECT * FROM l_view
+INSERT INTO lb (id, t) VALUES (2, JSON_EXTRACT('{"a":[1,2,3,4,5,6,7,8,9]}', '$.a')), (6, JSON_REMOVE('{"a":1,"b":2,"c":3,"d":4,"e":5,"f":6}', '$.a'))
+UPDATE lb SET t = JSON_SET('{}', '$.some_long_key_name', id), b = CONCAT(-1e0 / 7000 / id)
+@mysql @refused UPDATE l_log JOIN la ON la.id = 5 - l_log.id SET t = la.d

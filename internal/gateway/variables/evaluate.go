@@ -75,12 +75,63 @@ func (v *Variables) assignedValue(snap *discovery.Snapshot, name string, e parse
 	return v.selectValue(snap, "SELECT IF(TRUE, NULL, @"+value.Ident(name)+")")
 }
 
-// Do evaluates an expression for its side effects and warnings.
-func (v *Variables) Do(snap *discovery.Snapshot, e parse.Expr, sql []byte) error {
+// evaluateAll calls run, which evaluates the expressions of a statement one at a time. mayFailLater
+// is true if the statement can fail after an expression has succeeded. A server then undoes what
+// the stored functions in that expression have written.
+func (v *Variables) evaluateAll(
+	snap *discovery.Snapshot, st parse.Statement, mayFailLater bool, run func(*discovery.Snapshot) error,
+) error {
+	if !mayFailLater {
+		return run(snap)
+	}
+	isRepeated := false
+	return v.session.AsOneStatement(st, func() error {
+		if isRepeated { // the shards may have changed
+			snap = v.back.Route.Snapshot()
+		}
+		isRepeated = true
+		return run(snap)
+	})
+}
+
+// errOnlyListed undoes a DO that succeeds although one of its expressions has failed.
+var errOnlyListed = errors.New("an expression of DO has failed")
+
+// Do runs a DO statement. Each expression is a query of its own, so that a named lock or a subquery
+// gets its shard.
+func (v *Variables) Do(snap *discovery.Snapshot, st *parse.DoStmt, sql []byte) error {
+	var listed []backend.Warning
+	err := v.evaluateAll(snap, st, len(st.Exprs) > 1, func(snap *discovery.Snapshot) error {
+		listed = nil
+		for _, e := range st.Exprs {
+			failure, err := v.doExpression(snap, e, sql)
+			if err != nil {
+				return err
+			}
+			listed = append(listed, failure...)
+		}
+		if listed != nil {
+			return errOnlyListed
+		}
+		return nil
+	})
+	// If the undoing has failed too, that error wraps this one.
+	if _, isGateways := errcode.Of(err); errors.Is(err, errOnlyListed) && !isGateways {
+		v.session.AddWarnings(listed)
+		return nil
+	}
+	return err
+}
+
+// doExpression evaluates an expression for its side effects and warnings. listed has its error if
+// the statement must succeed nevertheless.
+func (v *Variables) doExpression(
+	snap *discovery.Snapshot, e parse.Expr, sql []byte,
+) (listed []backend.Warning, _ error) {
 	q := "SELECT " + v.textOf(e, sql) + " LIMIT 1"
 	if v.analyze(q).uses&props.UsesLocks != 0 {
 		_, err := v.Evaluate(snap, e, sql)
-		return err
+		return nil, err
 	}
 	err := v.session.Read(snap, []byte(q), &singleValueSink{})
 	// MariaDB's DO only lists an error that occurs while it evaluates an expression. The gateway's
@@ -89,13 +140,12 @@ func (v *Variables) Do(snap *discovery.Snapshot, e parse.Expr, sql []byte) error
 	_, fromGateway := errcode.Of(err)
 	mustReport := !fromServer || fromGateway || errno.Is(err, errno.Deadlock, errno.Interrupted)
 	if mustReport || !v.cfg.MariaDB {
-		return err
+		return nil, err
 	}
 	if _, invalid := v.describe(snap, e, sql); invalid != nil { // as for an unknown column
-		return err
+		return nil, err
 	}
-	v.session.AddWarnings([]backend.Warning{{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State}})
-	return nil
+	return []backend.Warning{{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State}}, nil
 }
 
 // describe returns the type of an expression without evaluating it.

@@ -70,16 +70,22 @@ func (v *Variables) set(snap *discovery.Snapshot, st *parse.SetStmt, sql []byte)
 			"SUPER (ask the server administrator to run account and role statements)")
 	}
 	// As on a server, all values are evaluated before any variable is assigned.
-	ch := pendingSet{next: v.system}
-	for i := range st.Items {
-		if err := v.addAssignment(&ch, snap, &st.Items[i], sql); err != nil {
-			return err
+	var ch pendingSet
+	mayFailLater := len(st.Items) > 1 || len(st.Items) == 1 && st.Items[0].Var.System
+	err := v.evaluateAll(snap, st, mayFailLater, func(snap *discovery.Snapshot) error {
+		ch = pendingSet{next: v.system}
+		for i := range st.Items {
+			if err := v.addAssignment(&ch, snap, &st.Items[i], sql); err != nil {
+				return err
+			}
 		}
-	}
-	if ch.changed {
-		if err := v.applySettings(&ch.next); err != nil {
-			return err
+		if !ch.changed {
+			return nil
 		}
+		return v.applySettings(&ch.next)
+	})
+	if err != nil {
+		return err
 	}
 	for _, f := range ch.after {
 		if err := f(); err != nil {

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // Config is shared by all sessions of a gateway. It is immutable.
@@ -38,6 +39,9 @@ type Session interface {
 	Values() *rewrite.Values
 	// Read runs a query with the user's permissions and sends its rows to sink.
 	Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) error
+	// AsOneStatement calls run, possibly again after a reparent or a cutover. If run fails, it
+	// undoes what the stored functions of tree have written.
+	AsOneStatement(tree parse.Statement, run func() error) error
 	// AddWarnings adds to the warnings of the current statement.
 	AddWarnings([]backend.Warning)
 	// SetLastInsertID sets the value of LAST_INSERT_ID().

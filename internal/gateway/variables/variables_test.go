@@ -23,6 +23,8 @@ func (s *fakeSession) Values() *rewrite.Values { return &rewrite.Values{} }
 func (s *fakeSession) Read(*discovery.Snapshot, []byte, exec.Sink) error {
 	return errcode.New(errcode.NotReady, "no server")
 }
+func (s *fakeSession) AsOneStatement(_ parse.Statement, run func() error) error { return run() }
+
 func (s *fakeSession) AddWarnings([]backend.Warning) {}
 func (s *fakeSession) SetWriteTimeout(time.Duration) {}
 func (s *fakeSession) SetLastInsertID(n uint64)      { s.lastID = n }

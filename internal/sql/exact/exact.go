@@ -36,6 +36,19 @@ func Bytes(text string, t *catalog.Type) string {
 	return "IFNULL(CONVERT(" + text + " USING binary), " + cast + ")"
 }
 
+// WidenedPrefix and WidenedSuffix enclose the argument of Widened.
+const (
+	WidenedPrefix = "COALESCE("
+	// Unlike a string, NULL has no character set that could replace that of the argument.
+	WidenedSuffix = ", RPAD(NULL, 65536, NULL))"
+)
+
+// Widened returns an expression for the same string as text, with a type that can hold any string.
+//
+// Servers underestimate the length of many computed strings, such as the text of a DOUBLE, or on
+// MySQL the result of REPLACE. A derived table with that type cuts them off without a warning.
+func Widened(text string) string { return WidenedPrefix + text + WidenedSuffix }
+
 // Select returns the expression that encodes a column of type t. The result is NULL if and only if
 // the column is NULL. The expression may name the column more than once.
 func Select(column string, t *catalog.Type) string {

@@ -54,6 +54,29 @@ func AppendOperand(dst, v []byte, t *catalog.Type) ([]byte, error) {
 	return fmt.Appendf(dst, "(%s)", literal), err // so that a - -1 does not start a comment
 }
 
+// LongDoubleText returns the string into which MySQL converts a DOUBLE column or variable, if it
+// would convert a constant with that value into another. Otherwise it returns nil. v is the number
+// as a server sends it.
+//
+// MySQL allows a column 24 characters, but an expression only 22. It uses an exponent if the number
+// does not fit otherwise, and then drops digits.
+func LongDoubleText(v []byte) []byte {
+	const ofExpression, ofColumn = 22, 24
+	x, err := strconv.ParseFloat(string(v), 64)
+	if err != nil || len(v) <= ofExpression {
+		return nil
+	}
+	if len(v) <= ofColumn {
+		return v
+	}
+	digits, exponent, _ := strings.Cut(strconv.FormatFloat(x, 'e', -1, 64), "e")
+	power, _ := strconv.Atoi(exponent) // this drops its plus sign and its leading zero
+	if text := fmt.Appendf(nil, "%se%d", digits, power); len(text) > ofExpression {
+		return text
+	}
+	return nil
+}
+
 // appendNull appends a NULL that gives an expression such as COALESCE the same type as a column of
 // type t does.
 func appendNull(dst []byte, t *catalog.Type) []byte {

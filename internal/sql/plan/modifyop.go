@@ -145,6 +145,8 @@ type ValueUse struct {
 	Reader Reader
 	Target *catalog.Type // of the assigned column; nil if there is none or it is unknown
 	Column *catalog.Type // of the value, if it is a plain column
+	// IsMySQLColumn is true if the value is that of a plain column on MySQL.
+	IsMySQLColumn bool
 	// IsMySQLCopy is true if MySQL assigns one column to another, which follows special rules.
 	IsMySQLCopy bool
 	// IsPlain is true if the value is that of a column or a literal, and no function computes it.

@@ -638,7 +638,7 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Te
 		if class == semantics.Unknown || class == semantics.Text {
 			selected.Bytes = -1
 			isString := returnsString(p.Unit, e)
-			if isString && callsAny(p.Unit, e, mayOutgrowType) {
+			if isString && dependsOn(p.Unit, e, mayOutgrowType) {
 				text = widened(text)
 			} else if !isString && p.mayBeCutString(p.Unit, e) {
 				p.refuse("this function of the result of REPLACE, or of a modified JSON document")
@@ -658,15 +658,24 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Te
 	return plan.TableText(len(p.out.Values) - 1)
 }
 
-// widened returns a string with a longer type. Servers underestimate the length of some functions'
-// results, and the derived table of modifier.query would cut those off without a warning.
+// widened is exact.Widened. The derived table of modifier.query could otherwise cut the string off.
 func widened(text *plan.Text) *plan.Text {
-	return plan.Wrap("CONCAT(", text, ", COALESCE('', SPACE(65536)))")
+	return plan.Wrap(exact.WidenedPrefix, text, exact.WidenedSuffix)
 }
 
-// mayOutgrowType is false for the functions whose results are known to fit their types.
-func mayOutgrowType(function string) bool {
-	return !slices.Contains([]string{"CONCAT", "CONCAT_WS", "COALESCE", "IFNULL", "IF", "MIN", "MAX", "UUID"}, function)
+// mayOutgrowType is false for the parts of a string expression that are known to fit their types.
+// A number is not among them, because the text of a DOUBLE can be longer than its type says.
+func mayOutgrowType(u *semantics.Unit, n parse.Node) bool {
+	switch x := n.(type) {
+	case *parse.FuncCall:
+		fitting := []string{"CONCAT", "CONCAT_WS", "COALESCE", "IFNULL", "IF", "MIN", "MAX", "UUID"}
+		return !slices.Contains(fitting, x.Name)
+	case *parse.Paren, *parse.Subquery, *parse.CaseExpr:
+		return false
+	case parse.Expr:
+		return u.TypeOf(x).Class != semantics.Text
+	}
+	return false
 }
 
 // outgrowsType reports whether a function's result is known to be too long for its type at times.

@@ -30,6 +30,9 @@ func (a *analysis) mixesTypes(e parse.Expr, typeOf func(parse.Node) *catalog.Typ
 		if sign, ok := n.(*parse.Unary); ok && sign.Op == "+" {
 			return len(resultTypes(u, sign.Expr, typeOf)) > 0
 		}
+		if call, ok := n.(*parse.FuncCall); ok && call.Name == "NULLIF" && len(call.Args) == 2 {
+			return convertsConstant(u, call.Args[0], call.Args[1], typeOf)
+		}
 		choice, ok := n.(parse.Expr)
 		if !ok || len(chosenOperands(n)) < 2 {
 			return false
@@ -41,6 +44,28 @@ func (a *analysis) mixesTypes(e parse.Expr, typeOf func(parse.Node) *catalog.Typ
 		}
 		return !all(types, func(t *catalog.Type) bool { return choiceClass(t) == choiceClass(types[0]) })
 	})
+}
+
+// convertsConstant reports whether a constant for e would change its type if it were compared with
+// other. A server converts a constant to the type of a BIGINT, YEAR, date or time column beside it,
+// and NULLIF then returns the converted value: 2 for 2.000, or 2002 beside a YEAR.
+func convertsConstant(u *semantics.Unit, e, other parse.Expr, typeOf func(parse.Node) *catalog.Type) bool {
+	column := u.ColumnOf(semantics.Unparen(other))
+	if column == nil || column.Type == nil {
+		return false
+	}
+	to := column.Type
+	isBigint := to.Base == "bigint"
+	if !isBigint && to.Kind != value.KindYear && semantics.Classify(to).Class != semantics.Temporal {
+		return false
+	}
+	keepsValue := func(t *catalog.Type) bool {
+		isInteger := t.Kind == value.KindInt || t.Kind == value.KindUint
+		isSameType := t.Kind == to.Kind && t.Scale == to.Scale
+		return isSameType || isBigint && isInteger
+	}
+	types := resultTypes(u, e, typeOf)
+	return len(types) == 0 || !all(types, keepsValue)
 }
 
 func isValueLiteral(e parse.Expr) bool {

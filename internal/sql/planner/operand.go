@@ -210,7 +210,7 @@ func (a *analysis) valueUse(
 ) plan.ValueUse {
 	out := plan.ValueUse{
 		Role: plan.RoleOperand, Reader: use.reader, Target: target, Column: column, MayBeParsed: use.mayBeParsed,
-		IsPlain: column != nil, ShowsFraction: column != nil,
+		IsPlain: column != nil, ShowsFraction: column != nil, IsMySQLColumn: column != nil && !a.b.env.Mode.MariaDB,
 	}
 	if e, ok := n.(parse.Expr); ok && column == nil {
 		out.IsPlain, out.ShowsFraction = isPlain(a.Unit, e), showsFraction(a.Unit, e)
@@ -218,7 +218,7 @@ func (a *analysis) valueUse(
 	switch {
 	case n == parse.Node(semantics.Unparen(assigned)):
 		out.Role, out.Reader = plan.RoleStored, plan.ReadToStore
-		out.IsMySQLCopy = column != nil && !a.b.env.Mode.MariaDB
+		out.IsMySQLCopy = out.IsMySQLColumn
 	case a.mayChoose(assigned, n):
 		out.Role = plan.RoleChosen
 	case use.takesNumber():

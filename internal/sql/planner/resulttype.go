@@ -36,16 +36,24 @@ func returnsString(u *semantics.Unit, e parse.Expr) bool {
 		"CONCAT", "CONCAT_WS", "REPLACE", "REGEXP_REPLACE", "INSERT", "UPPER", "LOWER", "UCASE", "LCASE", "TRIM",
 		"LTRIM", "RTRIM", "LEFT", "RIGHT", "MID", "SUBSTR", "SUBSTRING", "SUBSTRING_INDEX", "LPAD", "RPAD", "REPEAT",
 		"REVERSE", "QUOTE", "HEX", "UNHEX", "TO_BASE64", "FROM_BASE64", "MD5", "SHA1", "SHA2", "GROUP_CONCAT",
-		"JSON_UNQUOTE",
+		"JSON_UNQUOTE", "JSON_QUOTE", "JSON_PRETTY", "ELT", "MAKE_SET", "EXPORT_SET", "FORMAT", "SOUNDEX", "CONV",
+		"BIN", "OCT", "CHAR", "SPACE", "REGEXP_SUBSTR", "DATE_FORMAT", "TIME_FORMAT", "COMPRESS", "UNCOMPRESS",
+		"AES_ENCRYPT", "AES_DECRYPT", "WEIGHT_STRING", "SFORMAT", "TO_CHAR",
 	}
 	switch x := e.(type) {
 	case *parse.Collate:
 		return true
+	case *parse.Unary:
+		if x.Op == "BINARY" {
+			return true
+		}
 	case *parse.Binary:
 		return x.Op == "||"
 	case *parse.FuncCall:
 		isCast := slices.Contains([]string{"CHAR", "CHARACTER", "NCHAR", "VARCHAR", "BINARY"}, x.CastType)
-		if isCast || x.Schema.Name == "" && slices.Contains(functions, x.Name) {
+		changesCharset := x.Name == "CONVERT" && x.CastType == "" // CONVERT(e USING charset)
+		isListed := x.Schema.Name == "" && slices.Contains(functions, x.Name)
+		if isCast || changesCharset || isListed {
 			return true
 		}
 	}
@@ -93,8 +101,6 @@ func showsFraction(u *semantics.Unit, e parse.Expr) bool {
 		switch call.Name {
 		case "CAST", "CONVERT", "ROUND", "TRUNCATE", "NOW", "SYSDATE", "CURRENT_TIMESTAMP", "UTC_TIMESTAMP":
 			return true
-		case "NULLIF": // MySQL can lose the decimals of a subquery's zero
-			return false
 		}
 	}
 	// computesFraction has dealt with the numbers whose type is known.

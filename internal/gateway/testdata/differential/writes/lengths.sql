@@ -30,3 +30,17 @@ SELECT REPLACE(v, '"', '""') FROM brief ORDER BY k
 SELECT id, (SELECT REPLACE(b.v, '"', '""') FROM brief b WHERE b.id = a.k) FROM brief a ORDER BY id
 SELECT MAX(REPLACE(v, '"', '""')) FROM brief
 DROP TABLE brief, ample
+# The text of a DOUBLE can be longer than its type says.
+CREATE TABLE rate (id INT PRIMARY KEY, d DOUBLE) /* SHARD BY (id) */
+CREATE TABLE label (id INT PRIMARY KEY, v VARCHAR(60)) /* SHARD BY (id) */
+INSERT INTO rate VALUES (1, -1.2345678901234568e-15), (4, -1e0 / 7000)
+INSERT INTO label (id) VALUES (1), (4)
+UPDATE label JOIN rate ON rate.id = 5 - label.id SET v = CONCAT('rate ', d)
+SELECT id, v FROM label ORDER BY id
+UPDATE label JOIN rate ON rate.id = 5 - label.id SET v = ELT(1, d, 'a')
+SELECT id, v FROM label ORDER BY id
+UPDATE label JOIN rate ON rate.id = 5 - label.id SET v = CONCAT_WS('/', 1, CONVERT(d USING latin1))
+SELECT id, v FROM label ORDER BY id
+INSERT INTO label (id) SELECT 5 - id FROM (SELECT id, CONCAT(d) x FROM rate) q ON DUPLICATE KEY UPDATE v = x
+SELECT id, v FROM label ORDER BY id
+DROP TABLE rate, label
