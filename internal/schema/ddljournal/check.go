@@ -149,7 +149,15 @@ func (x *execution) handEventsOver(ctx context.Context) error {
 	}
 	waiting, cancel := x.interruptible(ctx)
 	defer cancel()
-	return x.client.Migrate(waiting, x.handOver, "")
+	err := x.client.Migrate(waiting, x.handOver, "")
+	isNeighbor := !slices.Contains(x.databases, x.handOver.GetKeyspace())
+	if err == nil || !isNeighbor || waiting.Err() != nil {
+		return err
+	}
+	// The cause names the database and the events of another tenant.
+	x.runner.Log.Warn("events_not_handed_over", "database", x.handOver.GetKeyspace(), "error", err)
+	return errcode.Refused("cannot create the first object of database %s, because gateways could not take over the "+
+		"events of another database on its servers; see events_not_handed_over in the gateway's log", x.database)
 }
 
 // hasEventsBeside reports whether the one server of a database has events in other databases.

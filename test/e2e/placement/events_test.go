@@ -2,6 +2,7 @@ package placement
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -49,7 +50,21 @@ func (f *fixture) eventBeforeFirstTable() {
 		"'CREATE EVENT early.sweep ON SCHEDULE AT ''2037-01-01'' DO DELETE FROM shop.oldest'", "CALL early.defines()")
 	const inert = "SELECT COUNT(*) FROM information_schema.events WHERE event_definition LIKE 'pelorus_gateway%'"
 	before := f.onShards(inert)
-	f.exec("CREATE TABLE oldest (id int PRIMARY KEY) SHARD BY (id)")
+	// No gateway has seen the event's definition, so an operator must vouch for it.
+	const create = "CREATE TABLE oldest (id int PRIMARY KEY) SHARD BY (id)"
+	_, err := f.db.Exec(create)
+	refusal := fmt.Sprint(err)
+	if !strings.Contains(refusal, "another database") || strings.Contains(refusal, "early") {
+		f.t.Fatalf("%s: got %v, want a refusal that does not name the other database", create, err)
+	}
+	failed := regexp.MustCompile(`\S+events_early\S+`).FindString(f.Pelorus("workflow", "list", "--all"))
+	report, _ := f.Try("workflow", "show", failed) // its status is that of the workflow
+	accept := regexp.MustCompile(`schema apply early --accept-code \w+`).FindString(report)
+	if accept == "" {
+		f.t.Fatalf("workflow %q does not say how to accept the event:\n%s", failed, report)
+	}
+	f.Pelorus(strings.Fields(accept)...)
+	f.exec(create)
 	if after := f.onShards(inert); before != [2]int64{} || after[0]+after[1] != 1 {
 		f.t.Errorf("the shards had %v inert events and have %v, want none and then one", before, after)
 	}
