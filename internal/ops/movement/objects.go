@@ -336,6 +336,7 @@ func (j *Job) objectWriter(
 		return nil, err
 	}
 	var writers []*partWriter
+	var startsEvents []*reshardv1.Movement // the parts whose events get their status; see events.go
 	for _, part := range move.Parts(m) {
 		plan := plans[move.SourceDatabase(part)]
 		if plan == nil || len(part.GetObjects()) == 0 {
@@ -353,6 +354,9 @@ func (j *Job) objectWriter(
 			}
 		}
 		writers = append(writers, writer)
+		if move.Reshards(m) && j.Switching != nil && writer.want(stored.Event) {
+			startsEvents = append(startsEvents, part)
+		}
 	}
 	return func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 		fl, _, err := flavor.Detect(conn.ServerVersion())
@@ -378,7 +382,14 @@ func (j *Job) objectWriter(
 			return err
 		}
 		// The agent finds an order for the views that use each other, if it gets them together.
-		return j.applyTogether(ctx, p, revision, linked)
+		if err := j.applyTogether(ctx, p, revision, linked); err != nil {
+			return err
+		}
+		statuses := requestsFor(startsEvents, (*reshardv1.Movement).GetTargets, m.GetTargets()[at],
+			func(part *reshardv1.Movement) *tabletv1.ApplyObjectsRequest {
+				return &tabletv1.ApplyObjectsRequest{EventStatus: eventsOf(part)}
+			})
+		return j.applyObjects(ctx, p, revision, statuses)
 	}, nil
 }
 
@@ -501,7 +512,7 @@ func (j *Job) applyTogether(
 }
 
 // copyObjects gives the targets the current views, routines and events of the main part and of the
-// further databases in scope. The events are disabled. unsettled, if not nil, is called after the
+// further databases in scope. The events do not run yet. unsettled, if not nil, is called after the
 // objects were read. The databases that it returns may have changed meanwhile, and are left out.
 func (j *Job) copyObjects(
 	ctx context.Context, w *run.Work, scope databaseSet, unsettled func() (databaseSet, error),

@@ -36,9 +36,6 @@ import (
 const (
 	// maxListedEvents limits the events that an error names.
 	maxListedEvents = 4
-	// eventPause separates the last execution of an event on the old side from the first on the new
-	// one. Schedules have whole seconds, so an execution could otherwise be repeated.
-	eventPause = 1100 * time.Millisecond
 	// restartTimeout limits the attempt of a rollback to restart the streams, because it holds the
 	// shard locks.
 	restartTimeout = 5 * time.Second
@@ -353,7 +350,7 @@ func (j *Job) restoreTriggers(ctx context.Context, w *run.Work) error {
 }
 
 // CheckEvents refuses a cutover with write blocks while an event may run DDL on the sources. The
-// events run there until afterCutover. A write block would not stop their DDL, and a table that
+// events run there until HandEventsOver. A write block would not stop their DDL, and a table that
 // they create anew would take writes that no stream carries.
 func (j *Job) CheckEvents(ctx context.Context, w *run.Work) error {
 	m, err := j.movementOrPlan(ctx, w)
@@ -428,57 +425,4 @@ func refuseEvents(names []string, database string) error {
 	return run.Refused("event %s of database %s may run DDL or dynamic SQL during the switch, which would "+
 		"lose its effect; run ALTER EVENT ... DISABLE, let a running execution end, switch traffic, and "+
 		"enable the event again", prose.List(names, maxListedEvents), database)
-}
-
-// afterCutover starts reverse replication and hands the events over. It disables them on the old
-// side before it enables them on the new one. An old side that cannot be reached does not hold that
-// up, because its tables reject writes.
-func (j *Job) afterCutover(ctx context.Context, w *run.Work) error {
-	m, _, err := j.Movement(ctx)
-	if m == nil || err != nil || w.Dry() {
-		return errors.Join(err, j.reverseStreams(ctx, w))
-	}
-	eventsOf := func(part *reshardv1.Movement) []*stored.Object {
-		return recorded(part, func(r *reshardv1.MovedObject) bool {
-			return r.GetKind() == stored.Event && !r.GetGone()
-		})
-	}
-	parts := slices.DeleteFunc(move.Parts(m), func(part *reshardv1.Movement) bool { return len(eventsOf(part)) == 0 })
-	if len(parts) == 0 {
-		return j.reverseStreams(ctx, w)
-	}
-	definers, err := j.readDefiners(ctx, m)
-	if err != nil {
-		return errors.Join(err, j.reverseStreams(ctx, w))
-	}
-	setStatus := func(side func(*reshardv1.Movement) []*reshardv1.MovementEnd, detail string, mayRun bool) error {
-		_, revision, err := j.Movement(ctx)
-		if err != nil {
-			return err
-		}
-		build := func(part *reshardv1.Movement) *tabletv1.ApplyObjectsRequest {
-			events := eventsOf(part)
-			for _, e := range events {
-				e.Enabled = new(mayRun && e.GetEnabled())
-				if move.Imports(m) {
-					e.ShardDefiner = definers.namesakeOf(part, e)
-				}
-			}
-			return &tabletv1.ApplyObjectsRequest{EventStatus: events}
-		}
-		return j.Each(shards.WithProgress(ctx, w.Progress), w, side(m), detail,
-			func(ctx context.Context, at int, p *shards.Primary, _ *client.Conn) error {
-				return j.applyObjects(ctx, p, revision, requestsFor(parts, side, side(m)[at], build))
-			})
-	}
-	streamsErr := j.reverseStreams(ctx, w)
-	// Errors are returned only at the end, so that the events run on the new side in any case.
-	disableErr := setStatus((*reshardv1.Movement).GetTargets, "disable the events", false)
-	if abandoned, _ := w.Facts().Flag(factReverseAbandoned); abandoned {
-		disableErr = nil
-	}
-	if err := retry.Sleep(ctx, eventPause); err != nil {
-		return err
-	}
-	return errors.Join(streamsErr, disableErr, setStatus((*reshardv1.Movement).GetSources, "enable the events", true))
 }

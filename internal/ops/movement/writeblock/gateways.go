@@ -73,8 +73,13 @@ func (b Blocker) ExtendCutover(steps []run.Step, whenHeld func(context.Context, 
 		Do: b.removeTriggers, Locks: b.Switcher.Locks(), Timeout: roundsTimeout,
 		ProgressTimeout: hangTimeout,
 	}, run.Step{
-		Step: workflow.Step{Name: "release DDL", Changes: "lets DDL run again"},
-		Do:   b.releaseDDL,
+		Step: workflow.Step{Name: "release DDL", Changes: "starts the events on the new side, and lets DDL run again"},
+		Do: func(ctx context.Context, w *run.Work) error {
+			if err := b.HandEventsOver(ctx, w); err != nil {
+				return err
+			}
+			return b.releaseDDL(ctx, w)
+		},
 	})
 }
 
