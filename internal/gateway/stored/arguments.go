@@ -9,7 +9,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -21,7 +23,7 @@ import (
 func (c *caller) keySQL(s *site) (string, error) {
 	// The result of lookup has up to this many copies of an argument, so nested calls grow
 	// exponentially.
-	const copies = 9
+	const copies = 15
 	size := growingText{runner: c.Runner}
 	defer size.release()
 	var parts []string
@@ -39,11 +41,8 @@ func (c *caller) keySQL(s *site) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		isDocument, err := c.passesDocument(arg, t)
-		if err != nil {
-			return "", err
-		}
-		if isDocument {
+		// The JSON_TABLE in this encoding cannot read every expression, and GROUP BY cannot match it.
+		if t.Kind == value.KindJSON && c.isDocumentColumn(arg) && !contains(c.sql.Tree, hasGroupBy) {
 			encoded := source{typ: t, form: exactForm}.items(text)[0]
 			parts = append(parts, "IFNULL(CONCAT('j', HEX("+encoded+")), 'z')", "'_'")
 			continue
@@ -64,8 +63,12 @@ func (c *caller) keySQL(s *site) (string, error) {
 		default: // so has MySQL's JSON, whose text is UTF-8
 			probe = "CONCAT(" + text + ")"
 		}
-		parts = append(parts, fmt.Sprintf("IFNULL(IF(CHARSET(%[3]s) = 'binary', %[2]s, "+
-			"CONCAT('s', HEX(CONVERT(%[1]s USING utf8mb4)))), 'z')", text, other, probe), "'_'")
+		key := fmt.Sprintf("IFNULL(IF(CHARSET(%[3]s) = 'binary', %[2]s, "+
+			"CONCAT('s', HEX(CONVERT(%[1]s USING utf8mb4)))), 'z')", text, other, probe)
+		if t.Kind == value.KindJSON {
+			key = orDocumentText(text, key)
+		}
+		parts = append(parts, key, "'_'")
 	}
 	return "CONCAT(" + strings.Join(parts, ", ") + ")", nil
 }
@@ -92,26 +95,31 @@ func (c *caller) asArgument(text string, arg parse.Expr, parameter *catalog.Type
 	return text, nil
 }
 
-// passesDocument reports whether MySQL passes a JSON value to a JSON parameter. The text of that
-// value would lack the types of its numbers and dates.
-func (c *caller) passesDocument(arg parse.Expr, parameter *catalog.Type) (bool, error) {
-	if parameter.Kind != value.KindJSON {
-		return false, nil
+func hasGroupBy(n parse.Node) bool {
+	query, ok := n.(*parse.SelectStmt)
+	return ok && query.GroupBy != nil
+}
+
+// isDocumentColumn reports whether an argument is one of MySQL's JSON columns, or a part of one.
+func (c *caller) isDocumentColumn(arg parse.Expr) bool {
+	arg = semantics.Unparen(arg)
+	if part, ok := arg.(*parse.Binary); ok && part.Op == "->" {
+		arg = part.Left
 	}
-	t, err := c.comparedType(c.sql, semantics.Unparen(arg), environment{})
-	if err != nil || t.Kind != value.KindJSON {
-		return false, err
+	name, isColumn := arg.(*parse.ColumnRef)
+	if !isColumn {
+		return false
 	}
-	isAggregate := func(n parse.Node) bool {
-		call, ok := n.(*parse.FuncCall)
-		return ok && semantics.IsAggregate(call)
-	}
-	if contains(arg, isAggregate) { // the JSON_TABLE of exact.Select cannot read one
-		return false, errcode.New(errcode.Unsupported,
-			"an aggregate in the JSON argument of a function that the gateway runs",
-			"compute the document in a derived table, or assign it to a variable first")
-	}
-	return true, nil
+	t := c.columnOf(c.sql.Tree, program.Ref{Use: program.Compared, Column: name.Name.Name})
+	return t != nil && t.Kind == value.KindJSON
+}
+
+// orDocumentText returns key, or the text of an argument if that is a JSON value which can have
+// numbers. Unlike that of a string, such a text must not be parsed again; see exact.FromJSONText.
+func orDocumentText(argument, key string) string {
+	kind := "JSON_TYPE(JSON_EXTRACT(JSON_ARRAY(" + argument + "), '$[0]'))"
+	text := "CONCAT('t', HEX(CONVERT(" + argument + " USING utf8mb4)))"
+	return fmt.Sprintf("IF(%s IN ('OBJECT', 'ARRAY', 'DECIMAL', 'DOUBLE'), %s, %s)", kind, text, key)
 }
 
 // computesNumber reports whether an expression is arithmetic, or a choice between values.
@@ -154,6 +162,12 @@ func (s *site) argumentsOf(key string) (arguments []datum, _ error) {
 			d = datum{typ: typeNamed("decimal(65,30)"), data: []byte(strings.TrimSuffix(text, "."))}
 		case 's':
 			d = textDatum(string(data))
+		case 't':
+			encoded, err := exact.FromJSONText(data)
+			if err != nil {
+				return nil, malformed
+			}
+			d = datum{typ: typeNamed("json"), data: encoded}
 		case 'j':
 			d = datum{typ: typeNamed("json"), data: data}
 		case 'b':

@@ -60,7 +60,9 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		if exceedsBigint(d) && r.isReadAsInteger(s, ref.Span) {
 			return nil, refuse("a FLOAT beyond the range of BIGINT that is used as an integer")
 		}
-		d = r.asJSONElement(d, s.Tree, ref.Span)
+		if d, err = r.asJSONElement(d, s, ref.Span); err != nil {
+			return nil, err
+		}
 		d = r.inContext(d, s, ref.Span, env.showsItems)
 		place, err := r.placeOf(d, s, ref, env)
 		if err != nil {

@@ -161,7 +161,7 @@ func (f *frame) assignExpression(v *program.Variable, expression *program.SQL) e
 // asOneStatement calls run, which evaluates s and assigns the results to variables. If that fails
 // in a procedure, a server also undoes what the stored functions in s have written.
 func (f *frame) asOneStatement(s *program.SQL, run func() error) error {
-	if f.within != "" || !f.callsFunction(s.Tree) {
+	if f.within != "" || !f.callsWriter(s.Tree) {
 		return run()
 	}
 	before, wasSecret, isRepeated := slices.Clone(f.locals), slices.Clone(f.isSecret), false
@@ -474,11 +474,16 @@ func (f *frame) open(c *program.Cursor) error {
 		}
 		return types
 	}
-	defer f.keepCounts()()
+	restoreCounts := f.keepCounts()
 	rows, err := f.read(reading{sql: sql, targets: targets, isStored: true})
+	restoreCounts()
 	if err != nil {
 		return err
 	}
+	// Code commonly finds the size of a cursor in this way.
+	last := f.session.Last()
+	last.FoundRows = rows.found
+	f.session.SetLast(last)
 	// A program can have any number of cursors open.
 	if err := f.memory.Add(rows.rows.Memory(len(rows.columns))); err != nil {
 		rows.close()
@@ -567,9 +572,9 @@ func (f *frame) selectInto(x *program.SelectInto) error {
 		return raise(errno.TooManyRows, "Result consisted of more than one row")
 	}
 	last := f.session.Last()
-	last.RowCount, last.FoundRows = int64(rows.count()), uint64(rows.count())
+	last.RowCount, last.FoundRows = int64(rows.count()), rows.found
 	f.session.SetLast(last)
-	f.rowsOfCalls += last.FoundRows
+	f.rowsOfCalls += uint64(rows.count())
 	return nil
 }
 

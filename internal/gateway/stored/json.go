@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
 // MariaDB's JSON is a LONGTEXT with a CHECK constraint. Its functions embed the value of such a
@@ -68,20 +69,60 @@ func (r *Runner) hasJSONCheck(db *catalog.Database, column *program.Variable) (b
 //
 // A document shows a BIT or a binary string in Base64, together with the number of its type. Every
 // constant has the type VARBINARY, so the result is a string with the text that the document shows.
-func (r *Runner) asJSONElement(d datum, tree parse.Statement, at parse.Span) datum {
-	if d.isNull() || !r.needsTypeInJSON(d.typ, tree, at) {
-		return d
+func (r *Runner) asJSONElement(d datum, s *program.SQL, at parse.Span) (datum, error) {
+	if d.isNull() || !r.needsTypeInJSON(d.typ, s.Tree, at) {
+		return d, nil
+	}
+	_, alternatives := outermostChoice(s.Tree, at)
+	// A choice has the type of the variable only if no alternative has another.
+	hasOtherType := func(e parse.Expr) bool {
+		if v := variableAt(s, e); v != nil {
+			return v.Type.SQL != d.typ.SQL
+		}
+		literal, ok := e.(*parse.Literal)
+		return !ok || literal.Kind != parse.LitNull
+	}
+	isNoInteger := func(e parse.Expr) bool {
+		literal, ok := e.(*parse.Literal)
+		return !ok || literal.Kind != parse.LitInt
+	}
+	others := slices.DeleteFunc(alternatives, func(e parse.Expr) bool { return !hasOtherType(e) })
+	isNumber := d.typ.Kind == value.KindBit && !slices.ContainsFunc(others, isNoInteger)
+	switch {
+	case len(others) > 0 && isNumber:
+		return d, nil
+	case len(others) > 0:
+		return d, refuse("a choice between a BIT, binary or spatial variable and another type in a JSON document")
+	case d.typ.Kind == value.KindGeometry:
+		return datum{data: []byte("ST_AsGeoJSON(" + d.hex("_binary") + ")")}, nil
 	}
 	data, columnType := d.data, wire.TypeBlob
 	switch {
-	case d.typ.Kind == value.KindGeometry:
-		return datum{data: []byte("ST_AsGeoJSON(" + d.hex("_binary") + ")")}
 	case d.typ.Kind == value.KindBit:
 		data, columnType = bytesOfBit(d.data, d.typ), wire.TypeBit
 	case d.typ.Base == "binary":
 		columnType = wire.TypeString
 	}
-	return datum{data: fmt.Appendf(nil, "CONCAT('base64:type%d:', TO_BASE64(x'%x'))", columnType, data)}
+	return datum{data: fmt.Appendf(nil, "CONCAT('base64:type%d:', TO_BASE64(x'%x'))", columnType, data)}, nil
+}
+
+// outermostChoice returns the largest IF, CASE or COALESCE that may return the expression at a
+// place, and the other expressions that it may return. Without one, it returns that place.
+func outermostChoice(tree parse.Statement, at parse.Span) (_ parse.Span, alternatives []parse.Expr) {
+	for {
+		parent := parentOf(tree, at)
+		results, _ := resultsOf(parent)
+		isAt := func(e parse.Expr) bool { return semantics.Unparen(e).Range() == at }
+		if !slices.ContainsFunc(results, isAt) {
+			return at, alternatives
+		}
+		for _, e := range results {
+			if !isAt(e) {
+				alternatives = append(alternatives, semantics.Unparen(e))
+			}
+		}
+		at = parent.Range()
+	}
 }
 
 // needsTypeInJSON reports whether the expression at a place becomes a part of a document, in which
@@ -94,7 +135,8 @@ func (r *Runner) needsTypeInJSON(t *catalog.Type, tree parse.Statement, at parse
 	if !isOtherBinary && t.Kind != value.KindBit && t.Kind != value.KindGeometry {
 		return false
 	}
-	return isArgument(tree, at, func(function string, position int) bool {
+	element, _ := outermostChoice(tree, at)
+	return isArgument(tree, element, func(function string, position int) bool {
 		if function == "JSON_ARRAYAGG" || function == "JSON_OBJECTAGG" && position == 1 {
 			return true
 		}

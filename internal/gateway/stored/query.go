@@ -45,6 +45,9 @@ type site struct {
 	results map[string]datum
 	// failures has the errors, which count only if the query still needs those results at the end.
 	failures map[string]error
+	// nulls has the expression for NULL in the running query, for each use. GROUP BY must have the
+	// same text as the item that it stands for.
+	nulls map[program.Use]string
 }
 
 // caller evaluates the functions of one query.
@@ -261,6 +264,10 @@ func (c *caller) runRounds() (_ *rowSet, ok wire.OK, _ error) {
 // runOnce runs the query with the results so far, and returns the entries that it has noted.
 func (c *caller) runOnce(rows *rowSet) (_ Outcome, missed []string) {
 	defer c.unhide(len(c.hidden))
+	for _, s := range c.sites {
+		s.nulls = map[program.Use]string{}
+		defer func() { s.nulls = nil }() // their user variables end with this run
+	}
 	var edits parse.Edits
 	changed, err := c.replaceCalls(&edits, c.sql.Tree, nil)
 	if err == nil {
@@ -313,9 +320,13 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 	if !s.isConstant && c.needsTypeInJSON(&s.function.Def.Returns, c.sql.Tree, at) {
 		return "", refuse("a JSON document with the binary result of function " + s.function.Def.Name + " for each row")
 	}
-	null, err := c.resultSQL(s, datum{typ: &s.function.Def.Returns}, use)
+	null, err := c.nullSQL(s, use)
 	inPlace := func(d datum) (datum, error) {
-		d = c.inContext(c.asJSONElement(d, c.sql.Tree, at), c.sql, at, !isRead)
+		d, err := c.asJSONElement(d, c.sql, at)
+		if err != nil {
+			return d, err
+		}
+		d = c.inContext(d, c.sql, at, !isRead)
 		return c.withDateType(d, place{sql: c.sql, at: at, use: use, showsItems: !isRead})
 	}
 	if d, isKnown := s.results[""]; isKnown && s.isConstant {
@@ -353,6 +364,18 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 		sql.WriteString(" WHEN '" + known + "' THEN " + result)
 	}
 	return sql.String() + " ELSE " + miss + " END", nil
+}
+
+// nullSQL is resultSQL for NULL.
+func (c *caller) nullSQL(s *site, use program.Use) (string, error) {
+	if sql, ok := s.nulls[use]; ok {
+		return sql, nil
+	}
+	sql, err := c.resultSQL(s, datum{typ: &s.function.Def.Returns}, use)
+	if err == nil && s.nulls != nil {
+		s.nulls[use] = sql
+	}
+	return sql, err
 }
 
 // resultSQL returns a function's result with its type. A server gives it the function's collation,

@@ -159,6 +159,8 @@ type rowSet struct {
 	limit int
 	// hasEffects is true if the query has done something that running it again would repeat.
 	hasEffects bool
+	// found is the value of FOUND_ROWS() after the query.
+	found uint64
 	// pending counts the times that FETCH has asked a cursor for a row and has assigned none.
 	pending int
 
@@ -313,6 +315,9 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 	uses, hasInnerRows := props.UsesOf(tree, r.back.Mode), contains(tree, r.mayBeMaterialized)
 	first, runsOnce := q.sql, uses&effects != 0 && !hasInnerRows
 	restoreVariables := func() {}
+	if runsOnce && uses&props.CalcsFoundRows != 0 { // it would evaluate all rows despite LIMIT 0
+		return nil, refuse("SQL_CALC_FOUND_ROWS in a cursor or SELECT ... INTO that changes something")
+	}
 	if runsOnce {
 		first = withLimit(q.sql, tree, 0)
 	} else if hasInnerRows {
@@ -361,8 +366,12 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 	restoreVariables()
 	r.session.SetLast(last)
 	r.raised = r.raised[:raised]
+	found := rows.found
 	if rows, err = r.store(sql, q.maxRows); err != nil {
 		return nil, err
+	}
+	if !runsOnce { // an outer query does not count the rows that LIMIT has left out
+		rows.found = found
 	}
 	if width != len(rows.columns) {
 		rows.close()
@@ -408,7 +417,7 @@ func (r *Runner) store(sql []byte, maxRows int) (*rowSet, error) {
 		rows.close()
 		return nil, out.Err
 	}
-	rows.hasEffects = out.Wrote
+	rows.hasEffects, rows.found = out.Wrote, r.session.Last().FoundRows
 	return rows, nil
 }
 
@@ -563,6 +572,7 @@ func (r *Runner) exactQuery(
 		if err := r.widenStrings(&edits, query, cols, q.sql); err != nil {
 			return nil, 0, err
 		}
+		removeCalcFoundRows(&edits, tree)
 	}
 	sql := edits.Apply(nil, q.sql)
 	if !needsOuterQuery {
@@ -586,6 +596,20 @@ func (r *Runner) exactQuery(
 	}
 	return fmt.Appendf(nil, "WITH pelorus_rows (%s) AS (%s) SELECT %s FROM pelorus_rows LIMIT %d",
 		strings.Join(names, ", "), sql, strings.Join(items, ", "), allRows), width, nil
+}
+
+// removeCalcFoundRows removes SQL_CALC_FOUND_ROWS, which an inner query may not have.
+func removeCalcFoundRows(edits *parse.Edits, tree parse.Query) {
+	parse.Walk(tree, func(n parse.Node) bool {
+		if query, ok := n.(*parse.SelectStmt); ok {
+			for _, option := range query.Options {
+				if option.Name == "SQL_CALC_FOUND_ROWS" {
+					edits.Replace(option.Span, " ")
+				}
+			}
+		}
+		return true
+	})
 }
 
 // onlySelect returns the SELECT whose items are those of a query, or nil.

@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
@@ -330,7 +331,7 @@ func (r *Runner) pace() error {
 // fails, it undoes what the stored functions of the earlier expressions have written.
 func (r *Runner) AsOneStatement(tree parse.Statement, run func() error) error {
 	// The enclosing statement of a function or trigger does that.
-	if r.within != "" || !r.callsFunction(tree) {
+	if r.within != "" || !r.callsWriter(tree) {
 		return run()
 	}
 	if r.depth == 0 {
@@ -339,24 +340,22 @@ func (r *Runner) AsOneStatement(tree parse.Statement, run func() error) error {
 	return r.atomically(true, run)
 }
 
-// callsFunction reports whether a statement may call a stored function, also through a view.
-func (r *Runner) callsFunction(tree parse.Node) bool {
-	seen := map[*catalog.Table]bool{}
-	var isCall func(parse.Node) bool
-	isCall = func(n parse.Node) bool {
-		ref, isTable := n.(*parse.TableRef)
-		if !isTable {
-			return r.isStoredCall(n)
-		}
-		def := r.tableNamed(ref.Table)
-		if def == nil || def.View == nil || seen[def] {
-			return false
-		}
-		seen[def] = true
-		query := r.parseView(r.databaseOf(ref.Table), def)
-		return query == nil || contains(query, isCall)
+// callsWriter reports whether a statement may call a stored function that writes, also through a
+// view.
+func (r *Runner) callsWriter(tree parse.Statement) bool {
+	mayRunCode := func(n parse.Node) bool {
+		_, isTable := n.(*parse.TableRef)
+		return isTable || r.isStoredCall(n)
 	}
-	return contains(tree, isCall)
+	if !contains(tree, mayRunCode) {
+		return false
+	}
+	database := r.back.Route.Scope.Database
+	schemas, err := r.session.Catalog(database)
+	if err != nil { // the statement meets that error again
+		return true
+	}
+	return props.Env{Catalog: schemas, Database: database, Mode: r.back.Mode}.MayCallWriter(tree)
 }
 
 // atomically makes run one statement: it has one time, and leaves no rows changed if it fails.

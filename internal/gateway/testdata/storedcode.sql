@@ -978,9 +978,14 @@ CALL j_read(@o)
 SELECT @o
 @mysql CREATE FUNCTION j_text(j json) RETURNS text READS SQL DATA RETURN CONCAT(j, (SELECT COUNT(*) FROM ja))
 @mysql SELECT id, j_text(j), j_text(j->'$.m'), j_text(CONCAT('[', id, '.50]')) FROM ja ORDER BY id
-@mysql @refused SELECT j_text(JSON_ARRAYAGG(m)) FROM ja
+@mysql SELECT j_text(JSON_ARRAY(m, d, 2.0, 2e0, 1e-20, 0.00001, 0.00001e0, 1e15, ~0, -0e0, JSON_OBJECT('n', n))) FROM ja ORDER BY id
+@mysql SELECT j_text(j), COUNT(*) FROM ja GROUP BY j_text(j) ORDER BY 1
+@mysql SELECT j_text(JSON_ARRAYAGG(m)) FROM ja WHERE id = 1
+@mysql WITH q AS (SELECT * FROM ja) SELECT j_text(JSON_ARRAY(id, j_text(j))), j_text(JSON_ARRAY(ROW_NUMBER() OVER (ORDER BY id))) FROM q ORDER BY id
+CREATE FUNCTION j_word(s text) RETURNS text READS SQL DATA RETURN CONCAT(LEFT(s, 1), (SELECT COUNT(*) FROM ja))
+SELECT j_word(r), COUNT(*) FROM ja GROUP BY j_word(r) ORDER BY j_word(r)
 @mysql CREATE TRIGGER jb_in AFTER INSERT ON jb FOR EACH ROW
-  REPLACE INTO j_log VALUES (NEW.id, JSON_SET(JSON_ARRAY(NEW.f, NEW.u, NEW.l, NEW.v, NEW.g), '$[5]', NEW.f))
+  REPLACE INTO j_log VALUES (NEW.id, JSON_SET(JSON_ARRAY(NEW.f, NEW.u, NEW.l, NEW.v, NEW.g, IF(NEW.id > 0, NEW.f, NULL), IFNULL(NEW.u, NEW.u), IFNULL(NEW.f, 0)), '$[9]', NEW.f))
 INSERT INTO jb VALUES (2, 1, 'a', REPEAT('b', 100), 'c', POINT(1, 2)), (6, 0, NULL, '', NULL, NULL)
 
 @section a failed statement undoes its functions
@@ -1003,6 +1008,14 @@ BEGIN
 @plain INSERT INTO fh VALUES (7)
 @plain SET @a = fh_add(1), @b = fa_add(11), @c = fa_add(11)
 @plain DO fh_add(3), fa_add(31)
+COMMIT
+@mariadb PREPARE fa_two FROM 'SELECT ?, ?'
+@mariadb @plain EXECUTE fa_two USING fa_add(71), fa_add(71)
+CREATE FUNCTION fa_next(n int) RETURNS int DETERMINISTIC RETURN n + 1
+SET TRANSACTION READ ONLY
+SET @a = fa_next(1), @b = 2
+BEGIN
+@plain INSERT INTO fh VALUES (8)
 COMMIT
 @mysql CREATE VIEW fh_added AS SELECT fh_add(4) AS x
 @mariadb CREATE VIEW fh_added AS SELECT 1000 AS x
@@ -1033,3 +1046,17 @@ INSERT INTO lb SELECT * FROM l_view
 INSERT INTO lb (id, t) VALUES (2, JSON_EXTRACT('{"a":[1,2,3,4,5,6,7,8,9]}', '$.a')), (6, JSON_REMOVE('{"a":1,"b":2,"c":3,"d":4,"e":5,"f":6}', '$.a'))
 UPDATE lb SET t = JSON_SET('{}', '$.some_long_key_name', id), b = CONCAT(-1e0 / 7000 / id)
 @mysql @refused UPDATE l_log JOIN la ON la.id = 5 - l_log.id SET t = la.d
+
+@section FOUND_ROWS after a cursor or INTO
+CREATE TABLE na (id int PRIMARY KEY, s varchar(9)) /*!999999 SHARD BY (id) */
+INSERT INTO na VALUES (1, 'a'), (4, 'b'), (6, 'c'), (7, 'd'), (8, 'e')
+CREATE PROCEDURE na_counts() BEGIN DECLARE n, i int; DECLARE b blob; DECLARE whole CURSOR FOR SELECT id FROM na;
+  DECLARE part CURSOR FOR SELECT SQL_CALC_FOUND_ROWS s FROM na LIMIT 2; DECLARE later CURSOR FOR SELECT s FROM na LIMIT 1, 2;
+  SELECT 1 INTO i; OPEN whole; SELECT FOUND_ROWS() INTO n; SELECT n; OPEN part; FETCH part INTO b; SELECT FOUND_ROWS();
+  OPEN later; FETCH later INTO b; SELECT FOUND_ROWS();
+  SELECT SQL_CALC_FOUND_ROWS id, s INTO i, b FROM na ORDER BY id LIMIT 1; SET n = FOUND_ROWS(); SELECT n, i, b;
+  SELECT id, s INTO i, b FROM na ORDER BY id LIMIT 2, 1; SELECT FOUND_ROWS();
+  SELECT SQL_CALC_FOUND_ROWS id INTO @i FROM na ORDER BY id LIMIT 1; SELECT FOUND_ROWS(); END
+CALL na_counts()
+CREATE FUNCTION na_size() RETURNS int READS SQL DATA BEGIN DECLARE c CURSOR FOR SELECT id FROM na; OPEN c; RETURN FOUND_ROWS(); END
+SELECT na_size()

@@ -302,6 +302,10 @@ func (v *Variables) Parameter(snap *discovery.Snapshot, e parse.Expr, sql []byte
 	if keyword, ok := param.FromKeyword(e, sql); ok {
 		return keyword, nil
 	}
+	if a := v.analyze("SELECT " + v.textOf(e, sql)); a.uses&props.CallsStored != 0 {
+		return param.Value{}, wire.Errorf(errno.MariaDBNoSubquery,
+			"EXECUTE..USING does not support subqueries or stored functions")
+	}
 	// The value passes through a user variable, which turns a date or time into a string.
 	var column wire.Column
 	if !isPlainLiteral(e) {

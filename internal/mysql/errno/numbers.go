@@ -310,6 +310,7 @@ const (
 	MariaDBBadBase64        = 1958 // ER_BAD_BASE64_DATA
 	MariaDBInvalidRole      = 1959 // ER_INVALID_ROLE
 	MariaDBStatementTimeout = 1969 // ER_STATEMENT_TIMEOUT
+	MariaDBNoSubquery       = 1970 // ER_SUBQUERIES_NOT_SUPPORTED
 	MariaDBCannotConvert    = 1977 // ER_CANNOT_CONVERT_CHARACTER
 	MariaDBCheckViolated    = 4025 // ER_CONSTRAINT_FAILED
 	MariaDBInvalidDefault   = 4032 // ER_INVALID_DEFAULT_PARAM

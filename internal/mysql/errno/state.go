@@ -49,7 +49,7 @@ func State(number uint16) string {
 		NoSuchTableGrant, CommandNotAllowed, UserLimitReached, PrivilegeNeeded, WrongVariableValue,
 		WrongVariableType, NotSupportedYet, NoSuchRoutine, GrantCreatesUser, TooManyStatements,
 		LocalFilesDisabled, NoSuchKeyColumn, WrongForeignKey, CannotTruncateParent, NonUniqueTable,
-		ColumnAccessDenied, RoutineAccessDenied, NoSuchRoutineGrant:
+		ColumnAccessDenied, RoutineAccessDenied, NoSuchRoutineGrant, MariaDBNoSubquery:
 		return "42000"
 	case TableExists:
 		return "42S01"

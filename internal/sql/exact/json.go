@@ -7,6 +7,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
@@ -109,13 +112,53 @@ func decodeJSON(v []byte) (*jsonNode, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read a JSON document: %w", err)
 	}
-	// The values are numbered from 1, in the order in which JSON_EXTRACT finds them.
-	numbered := root.contents('[', []*jsonNode{root})
-	numbered = root.contents('{', numbered)
-	for i, n := range numbered {
+	for i, n := range root.numbered() {
 		n.sqlType = types[i+1]
 	}
 	return root, nil
+}
+
+// numbered returns the values of a document in the order in which JSON_EXTRACT finds them. The
+// encoding numbers them from 1.
+func (n *jsonNode) numbered() []*jsonNode { return n.contents('{', n.contents('[', []*jsonNode{n})) }
+
+// FromJSONText returns what Select would for a document that MySQL has printed as text. Its numbers
+// keep their digits, whereas MySQL's parser would turn 19.90 into 19.9. The text does not show the
+// types of other scalars, so a date becomes a string. It fails if text is no JSON.
+func FromJSONText(text []byte) ([]byte, error) {
+	root, err := decodeJSON(append([]byte("{};"), text...))
+	if err != nil {
+		return nil, err
+	}
+	types := map[int]string{}
+	for i, n := range root.numbered() {
+		if number, ok := n.token.(json.Number); ok && typeOfNumber(string(number)) != "" {
+			types[i+1] = typeOfNumber(string(number))
+		}
+	}
+	head, err := json.Marshal(types)
+	return slices.Concat(head, []byte(";"), text), err
+}
+
+// typeOfNumber returns the JSON_TYPE with which MySQL prints a number in that way, or "" for an
+// ordinary integer. If both a DOUBLE and a DECIMAL would do, it is DOUBLE.
+func typeOfNumber(text string) string {
+	if _, err := strconv.ParseInt(text, 10, 64); err == nil {
+		return ""
+	}
+	if _, err := strconv.ParseUint(text, 10, 64); err == nil {
+		return "UNSIGNED INTEGER"
+	}
+	x, _ := strconv.ParseFloat(text, 64) // the decoder has checked its syntax
+	// MySQL prints a DOUBLE outside this range with an exponent.
+	const smallestPlain, largestPlain = 1e-4, 1e15
+	isPlain := x == 0 || math.Abs(x) >= smallestPlain && math.Abs(x) < largestPlain
+	shortest := strconv.FormatFloat(x, 'f', -1, 64)
+	isShortest := shortest == strings.TrimSuffix(text, ".0")
+	if strings.ContainsAny(text, "eE") || isPlain && isShortest {
+		return "DOUBLE"
+	}
+	return "DECIMAL"
 }
 
 // appendCast appends an expression that converts text to an SQL type.

@@ -183,7 +183,7 @@ func (p *assignmentPlanner) shardExpr(e parse.Expr, column *semantics.Column) *p
 		target = column.Type
 	}
 	if column != nil && p.placementOf(e).needsSelect && p.mixesTypes(e, p.columnType) {
-		p.refuse("arithmetic on a date, a time or a binary string, or a choice between unrelated types, without CAST")
+		p.refuse("arithmetic on a date, a time or a binary string, or a choice or NULLIF between unrelated types")
 	}
 	uses := p.operandUses(e, target, p.isNumber, p.columnType)
 	p.b.walk(e, func(n parse.Node) bool {

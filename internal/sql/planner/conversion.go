@@ -64,6 +64,10 @@ func convertsConstant(u *semantics.Unit, e, other parse.Expr, typeOf func(parse.
 		isSameType := t.Kind == to.Kind && t.Scale == to.Scale
 		return isSameType || isBigint && isInteger
 	}
+	inner, result := resultOf(u, e)
+	if t := inner.TypeOf(result); isBigint && t.Class == semantics.Exact && t.Scale == 0 {
+		return false
+	}
 	types := resultTypes(u, e, typeOf)
 	return len(types) == 0 || !all(types, keepsValue)
 }

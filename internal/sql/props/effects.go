@@ -136,6 +136,29 @@ func (e Env) ChangesState(call *parse.FuncCall) bool {
 	return f.result().Changes()
 }
 
+// MayCallWriter reports whether the expressions in a tree may call a stored function that changes
+// rows, also through a view or other code. That is so if the catalog lacks a function or a database.
+func (e Env) MayCallWriter(tree parse.Node) bool {
+	f := finder{mode: e.Mode, env: e}
+	isUnknown := contains(tree, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.FuncCall:
+			if IsStored(x, e.Mode) {
+				db, function := e.function(x)
+				f.addRoutine(db, function)
+				return function == nil
+			}
+		case *parse.TableRef:
+			database := cmp.Or(x.Table.Schema.Name, e.Database)
+			db := e.Catalog.Database(database)
+			f.addTable(db, e.Catalog.Table(database, x.Table.Name.Name), false)
+			return db == nil && !semantics.IsSystemSchema(database)
+		}
+		return false
+	})
+	return isUnknown || f.writes || len(f.elsewhere) > 0
+}
+
 // TriggerMayUse reports whether a trigger of db may read or write a table for which match is true,
 // also through other stored code or a foreign key.
 func (e Env) TriggerMayUse(db *catalog.Database, trigger catalog.Trigger, match func(*catalog.Table) bool) bool {
