@@ -31,6 +31,7 @@ func TestStoredCode(t *testing.T) {
 //
 //	@section NAME  begins a subtest; the gate runs only the first
 //	@refused       runs it only on the gateway, which must refuse it and change nothing
+//	@uncompared    alone on a line, stops comparing the tables that exist, which hold the time
 func (b *fixture) storedCodeScript(t *testing.T) {
 	script, err := os.ReadFile("testdata/storedcode.sql")
 	if err != nil {
@@ -62,6 +63,8 @@ func (p *keyPair) runCodeLine(line string) {
 	refused, isRefused := strings.CutPrefix(line, "@refused ")
 	switch {
 	case line == "" || isOtherFlavor || strings.HasPrefix(line, "--"):
+	case line == "@uncompared":
+		p.tables = nil
 	case strings.HasPrefix(line, "CREATE"):
 		p.runLine(line)
 	case isRefused:

@@ -14,12 +14,17 @@ func (b *Backend) setsTimestamp() bool {
 	return b.Settings != nil && b.Settings.SetsTimestamp
 }
 
+// needsFixedTime reports whether pl, which may be nil, must see the time of FixTime.
+func (b *Backend) needsFixedTime(pl *plan.Plan) bool {
+	return b.fixedTime != 0 && pl != nil && (pl.ReadsClock || pl.UsesClock)
+}
+
 // setClock makes NOW() on c return the same time as on the statement's other connections. write is
 // true if the next query on c changes rows.
 func (r *Statement) setClock(ctx context.Context, c *pool.Conn, write bool) error {
 	b := r.b
 	usesClock := r.plan != nil && (r.plan.UsesClock || r.plan.RepeatableCall)
-	if !usesClock || b.setsTimestamp() {
+	if !usesClock && !b.needsFixedTime(r.plan) || b.setsTimestamp() {
 		return nil
 	}
 	if b.fixedTime != 0 {
@@ -74,8 +79,7 @@ func (b *Backend) pinsClock(p *ShardSession, pl *plan.Plan) bool {
 // PinClock fixes NOW() on p until AfterStatement, if the statement of pl may be replayed. An error
 // is a *ConnLostError.
 func (b *Backend) PinClock(p *ShardSession, pl *plan.Plan) error {
-	readsClock := pl != nil && pl.UsesClock
-	isStep := b.fixedTime != 0 && readsClock && !b.setsTimestamp()
+	isStep := b.needsFixedTime(pl) && !b.setsTimestamp()
 	if !isStep && !b.pinsClock(p, pl) {
 		return nil
 	}

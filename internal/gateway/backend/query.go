@@ -27,7 +27,8 @@ func (r *Statement) CanSend() bool {
 		return false
 	}
 	// Each of these needs a round trip before the query, for which Send would have to wait.
-	needsSetup := r.plan.UsesClock || r.plan.Effects != nil || r.readsBinary()
+	needsClock := r.plan.UsesClock || r.b.needsFixedTime(r.plan)
+	needsSetup := needsClock || r.plan.Effects != nil || r.readsBinary()
 	return !needsSetup && !r.usesDefiner()
 }
 

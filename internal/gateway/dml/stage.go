@@ -304,10 +304,17 @@ func (s *staging) fill(ctx context.Context, table *gather.Table) (err error) {
 		columns = nil // an empty list stands for the visible columns
 	}
 	sql := appendNames([]byte(verb+stagingTable), columns)
-	result, err := finisher.Final(ctx, append(sql, source...), s.rename, nil)
+	var found *uint64
+	if ins.op.Source.CalcFound {
+		found = new(uint64)
+	}
+	result, err := finisher.Final(ctx, append(sql, source...), s.rename, found)
 	var ok wire.OK
 	if err == nil {
 		ok, err = exec.FinishWrite(result, nil)
+	}
+	if err == nil && found != nil {
+		ins.session.SetFoundRows(*found)
 	}
 	// A single server would first have met any duplicate key or missing parent in an earlier row.
 	isRepeatable := !ins.changesState && ins.transactional()

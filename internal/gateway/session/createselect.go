@@ -82,6 +82,9 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 	if r.InsertID != 0 {
 		s.last.insertID = r.InsertID
 	}
+	if r.HasFound { // the query has SQL_CALC_FOUND_ROWS
+		s.last.foundRows = r.Found
+	}
 	return s.sendServerOK(ok)
 }
 

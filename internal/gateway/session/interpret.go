@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
@@ -45,7 +46,8 @@ func isInterpreted(p *plan.Plan) bool {
 
 // mustTakeOverCall reports whether st must be planned again, so that the gateway runs a procedure
 // that its plan leaves to a server. A server does not lock a procedure for a CALL, so it could run
-// a new definition with a COMMIT, which would leave out the writes on other shards.
+// a new definition with a COMMIT, which would leave out the writes on other shards. Nor can a server
+// take a named lock on another.
 func (h codeHost) mustTakeOverCall(st *statement) bool {
 	s, p := h.s, st.plan
 	if p == nil || !p.CallsProcedure || st.takesOverCall {
@@ -55,7 +57,8 @@ func (h codeHost) mustTakeOverCall(st *statement) bool {
 	if h.sharesPreparedName(p) || s.back.Tx.IsSplit() {
 		return true
 	}
-	if !s.back.Tx.HasWrittenBesides(nil) {
+	usesLocks := p.Effects != nil && p.Effects.Locks && s.back.Route.Scope.Shard == ""
+	if !usesLocks && !s.back.Tx.HasWrittenBesides(nil) {
 		return false
 	}
 	var params []vindex.Value
@@ -67,7 +70,16 @@ func (h codeHost) mustTakeOverCall(st *statement) bool {
 		return true
 	}
 	to, err := s.back.Find(st.snap, p.Fast, st.sql, st.slots, params)
-	return err != nil || s.back.Tx.HasWrittenBesides(to.Shard)
+	if err != nil {
+		return true
+	}
+	return s.back.Tx.HasWrittenBesides(to.Shard) || usesLocks && !h.holdsNamedLocks(st, to.Shard)
+}
+
+// holdsNamedLocks reports whether a shard is the one on which the session takes its named locks.
+func (h codeHost) holdsNamedLocks(st *statement, shard *discovery.Shard) bool {
+	lockShard, err := h.s.back.Route.NamedLockShard(st.snap)
+	return err != nil || lockShard.Is(shard) // the statement itself meets the error
 }
 
 // sharesPreparedName reports whether stored code uses the name of one of the session's prepared

@@ -237,9 +237,10 @@ func (s *Session) respond(st *statement, res result, err error) error {
 	s.last.rowCount = int64(ok.Affected)
 	if p.Class == plan.Read { // SELECT ... INTO
 		s.last.foundRows = ok.Affected
-		if r.HasFound {
-			s.last.foundRows = r.Found
-		}
+	}
+	// The query of an INSERT can have SQL_CALC_FOUND_ROWS too.
+	if r.HasFound && (p.Class == plan.Read || p.Uses&props.CalcsFoundRows != 0) {
+		s.last.foundRows = r.Found
 	}
 	// The ID in an OK packet changes LAST_INSERT_ID() only if it was generated. The Insert operator
 	// has reported such an ID in r.InsertID, and the one that stored code sets was read back.

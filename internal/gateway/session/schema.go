@@ -85,6 +85,8 @@ func (s *Session) planOnce(t *text, env plan.Env) (*plan.Plan, error) {
 			reason = "it uses the name of one of the session's prepared statements"
 		case s.back.Tx.IsSplit():
 			reason = "the transaction reads from replicas"
+		case !s.back.Tx.HasWrittenBesides(nil):
+			reason = "another shard holds its named locks"
 		}
 		p, err = planner.Interpreted(t.sql, t.slots, t.tree, env, reason)
 	}

@@ -36,6 +36,13 @@ func (r *Runner) keepCounts() (restore func()) {
 	}
 }
 
+// setFoundRows makes FOUND_ROWS() describe a query that the gateway has read.
+func (r *Runner) setFoundRows(rows *rowSet) {
+	last := r.session.Last()
+	last.FoundRows = rows.found
+	r.session.SetLast(last)
+}
+
 // variableAt returns the variable that an expression of s consists of, or nil.
 func variableAt(s *program.SQL, e parse.Expr) *program.Variable {
 	if e == nil {

@@ -480,10 +480,7 @@ func (f *frame) open(c *program.Cursor) error {
 	if err != nil {
 		return err
 	}
-	// Code commonly finds the size of a cursor in this way.
-	last := f.session.Last()
-	last.FoundRows = rows.found
-	f.session.SetLast(last)
+	f.setFoundRows(rows) // code commonly finds the size of a cursor in this way
 	// A program can have any number of cursors open.
 	if err := f.memory.Add(rows.rows.Memory(len(rows.columns))); err != nil {
 		rows.close()

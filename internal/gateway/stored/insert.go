@@ -307,6 +307,7 @@ func (ins *inserter) fromQuery() error {
 		return ins.inSelection(err)
 	}
 	defer rows.close()
+	defer ins.setFoundRows(rows) // the steps that follow would replace it
 	if len(rows.sources) != len(types) {
 		return errValueCount(1)
 	}

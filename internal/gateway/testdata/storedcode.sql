@@ -1060,3 +1060,43 @@ CREATE PROCEDURE na_counts() BEGIN DECLARE n, i int; DECLARE b blob; DECLARE who
 CALL na_counts()
 CREATE FUNCTION na_size() RETURNS int READS SQL DATA BEGIN DECLARE c CURSOR FOR SELECT id FROM na; OPEN c; RETURN FOUND_ROWS(); END
 SELECT na_size()
+CREATE TABLE nb (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE nc (id int PRIMARY KEY)
+CREATE TABLE nd (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TRIGGER nd_in AFTER INSERT ON nd FOR EACH ROW INSERT INTO nc VALUES (NEW.id + 100)
+CREATE PROCEDURE na_pages() BEGIN
+  INSERT INTO nb SELECT SQL_CALC_FOUND_ROWS id FROM na ORDER BY id LIMIT 2; SELECT FOUND_ROWS();
+  INSERT INTO nc SELECT SQL_CALC_FOUND_ROWS id FROM na WHERE id > 1 ORDER BY id LIMIT 2; SELECT FOUND_ROWS();
+  INSERT INTO nd SELECT SQL_CALC_FOUND_ROWS id FROM na WHERE id > 4 ORDER BY id LIMIT 2; SELECT FOUND_ROWS();
+  CREATE TEMPORARY TABLE na_page (id int); INSERT INTO na_page SELECT SQL_CALC_FOUND_ROWS id FROM na ORDER BY id LIMIT 1; SELECT FOUND_ROWS(); END
+CALL na_pages()
+@mariadb CREATE TEMPORARY TABLE na_copy SELECT SQL_CALC_FOUND_ROWS id FROM na ORDER BY id LIMIT 2
+@mariadb SELECT FOUND_ROWS()
+
+@section one time for a statement
+CREATE TABLE ta (id int PRIMARY KEY, n int, created datetime(6), updated datetime(6), first datetime(6) DEFAULT NOW(6),
+  second datetime(6) DEFAULT NOW(6) ON UPDATE NOW(6)) /*!999999 SHARD BY (id) */
+CREATE TABLE ta_log (id int, seen datetime(6), own datetime(6) DEFAULT NOW(6))
+@uncompared
+CREATE TRIGGER ta_added AFTER INSERT ON ta FOR EACH ROW INSERT INTO ta_log (id, seen) VALUES (NEW.id, NEW.first)
+CREATE TRIGGER ta_in BEFORE INSERT ON ta FOR EACH ROW BEGIN SET NEW.created = NOW(6); SET NEW.updated = CURRENT_TIMESTAMP(6); SET @at = NOW(6); END
+CREATE TRIGGER ta_up BEFORE UPDATE ON ta FOR EACH ROW SET NEW.updated = NOW(6)
+CREATE TRIGGER ta_changed AFTER UPDATE ON ta FOR EACH ROW UPDATE ta_log SET seen = NEW.second, own = NOW(6) WHERE id = NEW.id
+CREATE FUNCTION ta_is_constant() RETURNS int READS SQL DATA BEGIN DECLARE before_query datetime(6) DEFAULT NOW(6); DECLARE n int;
+  SELECT COUNT(*) INTO n FROM ta; IF before_query <> NOW(6) THEN RETURN 0; END IF; RETURN before_query = NOW(6); END
+INSERT INTO ta (id) VALUES (1), (4), (6)
+SELECT COUNT(DISTINCT created), SUM(created = updated), SUM(created = first), SUM(first = second), SUM(created = @at) FROM ta
+SELECT COUNT(*) FROM ta JOIN ta_log USING (id) WHERE seen = first AND own = first
+UPDATE ta SET n = 1
+SELECT COUNT(DISTINCT updated), SUM(updated = second), SUM(updated > created) FROM ta
+SELECT COUNT(*) FROM ta JOIN ta_log USING (id) WHERE seen = second AND own = second
+SELECT ta_is_constant()
+SELECT NOW(6) > MAX(updated) FROM ta WHERE id = 4
+
+@section named locks in a procedure for one shard
+CREATE TABLE ka (id int PRIMARY KEY, n int) /*!999999 SHARD BY (id) */
+INSERT INTO ka VALUES (1, 0), (4, 0)
+CREATE PROCEDURE ka_add(who int) BEGIN IF GET_LOCK(CONCAT('ka', who), 5) THEN UPDATE ka SET n = n + 1 WHERE id = who; END IF; END
+CALL ka_add(1)
+CALL ka_add(4)
+SELECT IS_FREE_LOCK('ka1'), IS_FREE_LOCK('ka4'), RELEASE_ALL_LOCKS()

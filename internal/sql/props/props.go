@@ -36,6 +36,9 @@ type Properties struct {
 	HasInnerQuery bool
 	// UsesClock is true if several servers, or a write and its replay, must see the same NOW().
 	UsesClock bool
+	// ReadsClock is like UsesClock, but is also true for a read on one server. That matters if the
+	// read is a part of another statement, such as an expression in a trigger.
+	ReadsClock bool
 
 	// The remaining properties matter to cross-shard transactions, whose writes may be replayed
 	// during recovery. See docs/design/replay.md.
@@ -136,9 +139,8 @@ func (e Env) Derive(s Statement) Properties {
 	}
 	p.ReadColumns, p.ReadsServerFilled = e.readColumns(s, uses)
 	// A read on one server sees one clock by itself, and is never replayed.
-	if !s.SingleShard || s.Class == Write {
-		p.UsesClock = e.usesClock(s, uses)
-	}
+	p.ReadsClock = e.usesClock(s, uses)
+	p.UsesClock = p.ReadsClock && (!s.SingleShard || s.Class == Write)
 	if s.Class == Write {
 		// Only writes enter the redo record.
 		p.UnchangedIf = e.unchangedIf(s, uses)
