@@ -16,7 +16,8 @@ func (b *Backend) setsTimestamp() bool {
 
 // needsFixedTime reports whether pl, which may be nil, must see the time of FixTime.
 func (b *Backend) needsFixedTime(pl *plan.Plan) bool {
-	return b.fixedTime != 0 && pl != nil && (pl.ReadsClock || pl.UsesClock)
+	readsClock := pl != nil && (pl.ReadsClock || pl.UsesClock)
+	return b.fixedTime != 0 && readsClock
 }
 
 // setClock makes NOW() on c return the same time as on the statement's other connections. write is
@@ -24,7 +25,8 @@ func (b *Backend) needsFixedTime(pl *plan.Plan) bool {
 func (r *Statement) setClock(ctx context.Context, c *pool.Conn, write bool) error {
 	b := r.b
 	usesClock := r.plan != nil && (r.plan.UsesClock || r.plan.RepeatableCall)
-	if !usesClock && !b.needsFixedTime(r.plan) || b.setsTimestamp() {
+	needsClock := usesClock || b.needsFixedTime(r.plan)
+	if !needsClock || b.setsTimestamp() {
 		return nil
 	}
 	if b.fixedTime != 0 {

@@ -46,8 +46,8 @@ func isInterpreted(p *plan.Plan) bool {
 
 // mustTakeOverCall reports whether st must be planned again, so that the gateway runs a procedure
 // that its plan leaves to a server. A server does not lock a procedure for a CALL, so it could run
-// a new definition with a COMMIT, which would leave out the writes on other shards. Nor can a server
-// take a named lock on another.
+// a new definition with a COMMIT, which would leave out the writes on other shards. Nor can a
+// server take a named lock on another.
 func (h codeHost) mustTakeOverCall(st *statement) bool {
 	s, p := h.s, st.plan
 	if p == nil || !p.CallsProcedure || st.takesOverCall {

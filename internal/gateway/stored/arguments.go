@@ -41,7 +41,7 @@ func (c *caller) keySQL(s *site) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		// The JSON_TABLE in this encoding cannot read every expression, and GROUP BY cannot match it.
+		// This encoding's JSON_TABLE cannot read every expression, and GROUP BY cannot match it.
 		if t.Kind == value.KindJSON && c.isDocumentColumn(arg) && !contains(c.sql.Tree, hasGroupBy) {
 			encoded := source{typ: t, form: exactForm}.items(text)[0]
 			parts = append(parts, "IFNULL(CONCAT('j', HEX("+encoded+")), 'z')", "'_'")

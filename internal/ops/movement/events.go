@@ -28,8 +28,8 @@ const (
 	// eventPause separates the last execution of an event on the old side from the first on the new
 	// one. Schedules have whole seconds, so an execution could otherwise be repeated.
 	eventPause = 1100 * time.Millisecond
-	// factEventsHandedOver has the stream generation in which HandEventsOver has last succeeded. Each
-	// switch of a workflow begins a new generation.
+	// factEventsHandedOver has the stream generation in which HandEventsOver has last succeeded.
+	// Each switch of a workflow begins a new generation.
 	factEventsHandedOver = "events_handed_over"
 )
 

@@ -137,7 +137,8 @@ func (e Env) ChangesState(call *parse.FuncCall) bool {
 }
 
 // MayCallWriter reports whether the expressions in a tree may call a stored function that changes
-// rows, also through a view or other code. That is so if the catalog lacks a function or a database.
+// rows, also through a view or other code. It assumes so if the catalog lacks a function or
+// a database.
 func (e Env) MayCallWriter(tree parse.Node) bool {
 	f := finder{mode: e.Mode, env: e}
 	isUnknown := contains(tree, func(n parse.Node) bool {

@@ -14,8 +14,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestEventsAcrossSwitches alters events as soon as a move or a reshard has switched their database.
-// The rest of the workflow must not undo that, and the other events must keep their status.
+// TestEventsAcrossSwitches alters events as soon as a move or a reshard has switched their
+// database. The rest of the workflow must not undo that, and other events must keep their status.
 func TestEventsAcrossSwitches(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
