@@ -105,6 +105,13 @@ func (b *fixture) ownNamedLocks(t *testing.T) {
 		"CREATE PROCEDURE p() SET @got = GET_LOCK('cron', 0)")
 	expectAll(t, connect(t, b.servers[1].Addr, ""), "SELECT IS_FREE_LOCK('cron') => 0")
 	expectAll(t, other, "CALL p()", "SELECT @got => 0", "SET @free = IS_FREE_LOCK('cron')", "SELECT @free => 0")
+	// The gateway runs the procedure of the database that is on another shard.
+	expectAll(t, holder, "SELECT GET_LOCK('nightly', 0) => 1")
+	for _, library := range []string{"ta", "tb"} {
+		expectAll(t, connect(t, b.addr, library), "CREATE PROCEDURE take() SET @got = GET_LOCK('nightly', 0)")
+		expectAll(t, other, "SET @got = NULL", "CALL "+library+".take()", "SELECT @got => 0")
+		expectAll(t, connect(t, b.addr, library), "DROP PROCEDURE take")
+	}
 
 	mustExec(t, connect(t, b.servers[0].Addr, ""), "CREATE DATABASE own")
 	if err := b.topo.UpdateDatabase(t.Context(), "own", func(d *topov1.Database) error {

@@ -265,6 +265,10 @@ var foundWrites = []operandWrite{
 	{"SET sql_mode = DEFAULT", "UPDATE joined SET to_17 = COALESCE((SELECT j_scalar FROM source " +
 		"WHERE id = joined.source)) WHERE source = 1",
 		"SELECT to_17 + 0e0 FROM joined WHERE id = 11"},
+	{"SET sql_mode = ''", "UPDATE joined SET to_0 = JSON_ARRAY((SELECT tm FROM source WHERE id = joined.source)) " +
+		"WHERE source = 2", "SELECT to_0 FROM joined WHERE id = 12"},
+	{"SET sql_mode = ''", "UPDATE joined SET to_12 = -(SELECT st FROM source WHERE id = joined.source) " +
+		"WHERE source = 3", "SELECT to_12 FROM joined WHERE id = 13"},
 }
 
 func (g *operandGenerator) write() operandWrite {

@@ -255,8 +255,9 @@ func (r *Statement) finishQuery(c *pool.Conn, rows response, err error) {
 	if r.plan == nil {
 		return
 	}
-	// FOUND_ROWS() counts the rows that OFFSET has skipped, which only the server has seen.
-	if err == nil && r.plan.Fast != nil && r.plan.Offset != nil {
+	// Only the server has seen the rows that OFFSET has skipped, or that a procedure has selected.
+	hasHiddenCount := r.plan.Offset != nil || r.plan.IsCall
+	if err == nil && r.plan.Fast != nil && hasHiddenCount {
 		found, ferr := r.b.foundRows(c, rows)
 		r.Found, r.HasFound = found, ferr == nil
 	}

@@ -6,6 +6,7 @@
 package route
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -110,6 +111,8 @@ type Router struct {
 	Limiter     *BufferLimiter   // limits buffered statements
 	Keys        *hotkeys.Tracker // counts the keys that Find maps; may be nil
 	Bytes       int              // the length of the running statement
+	// ClientScope is the client's own Scope while stored code has replaced that, and otherwise nil.
+	ClientScope *Scope
 	// AvoidsReplicas sends the running statement to primaries, whatever the session asks for. A
 	// replica may not have the rows where the vschema says.
 	AvoidsReplicas bool
@@ -261,10 +264,12 @@ func (r *Router) NamedLockOwner(snap *discovery.Snapshot) *discovery.Database {
 	if snap.VSchema == nil {
 		return nil
 	}
-	if db := snap.VSchema.Database(r.Scope.Database); db == nil || !db.OwnNamedLocks {
+	// A lock that a routine of another database takes must exclude the client's other sessions.
+	name := cmp.Or(r.ClientScope, r.Scope).Database
+	if db := snap.VSchema.Database(name); db == nil || !db.OwnNamedLocks {
 		return nil
 	}
-	return snap.Databases[r.Scope.Database]
+	return snap.Databases[name]
 }
 
 // NamedLockShard returns the shard whose primary holds the session's named locks (GET_LOCK). That

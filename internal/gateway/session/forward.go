@@ -530,12 +530,14 @@ func (s *Session) recordCounts() {
 // recordState updates the connection state that the response does not show.
 func (s *Session) recordState(c *pool.Conn, p *plan.Plan) {
 	scan := &s.buf.scan
+	codeCalcsRows := p.Effects != nil && p.Effects.CalcsFoundRows
+	codeHasCounted := p.Class == plan.Other && (scan.HadResultSet || codeCalcsRows)
 	// FOUND_ROWS() also counts the rows that OFFSET has skipped.
 	switch offset := s.offset(&s.stmt.query); {
 	case scan.IsErr:
 	case offset > 0 && scan.Rows > 0: // all of them existed
 		s.last.foundRows += offset
-	case offset > 0, p.Class == plan.Other && scan.HadResultSet: // only the server knows the number
+	case offset > 0, codeHasCounted: // only the server knows the number
 		s.pullFoundRows(c)
 	case p.Class == plan.Read && !scan.HadResultSet: // SELECT ... INTO
 		s.last.foundRows = scan.Affected

@@ -287,9 +287,10 @@ func (h codeHost) FindDefiner(definer string) *users.Account {
 // UseDatabase implements stored.Session.
 func (h codeHost) UseDatabase(name string) (restore func()) {
 	r := &h.s.back.Route
-	outer := r.Scope
+	outer, client := r.Scope, r.ClientScope
+	r.ClientScope = cmp.Or(client, outer)
 	r.Scope = h.s.shared.Scopes.Intern(route.Scope{Database: name, Type: outer.Type})
-	return func() { r.Scope = outer }
+	return func() { r.Scope, r.ClientScope = outer, client }
 }
 
 // Catalog implements stored.Session.

@@ -239,7 +239,8 @@ func (s *Session) respond(st *statement, res result, err error) error {
 		s.last.foundRows = ok.Affected
 	}
 	// The query of an INSERT can have SQL_CALC_FOUND_ROWS too.
-	if r.HasFound && (p.Class == plan.Read || p.Uses&props.CalcsFoundRows != 0) {
+	setsFoundRows := p.Class == plan.Read || p.IsCall || p.Uses&props.CalcsFoundRows != 0
+	if r.HasFound && setsFoundRows {
 		s.last.foundRows = r.Found
 	}
 	// The ID in an OK packet changes LAST_INSERT_ID() only if it was generated. The Insert operator

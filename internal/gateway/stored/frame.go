@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
 )
 
@@ -669,8 +670,17 @@ func (f *frame) plain(s *program.SQL) error {
 	if f.results != nil && f.results.Started() {
 		return f.results.NextResult(wire.OK{Warnings: uint16(len(f.raised))})
 	}
-	if _, isCall := s.Tree.(*parse.CallStmt); !isCall {
+	if !isGatewayCall(out.Plan) { // the statements of such a call have been counted one by one
 		f.rowsOfCalls += out.OK.Affected
 	}
 	return nil
+}
+
+// isGatewayCall reports whether p, which may be nil, makes the gateway run a procedure.
+func isGatewayCall(p *plan.Plan) bool {
+	if p == nil {
+		return false
+	}
+	op, isInterpreted := p.Root.(*plan.Interpret)
+	return isInterpreted && op.Procedure != nil
 }

@@ -316,7 +316,7 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 	first, runsOnce := q.sql, uses&effects != 0 && !hasInnerRows
 	restoreVariables := func() {}
 	if runsOnce && uses&props.CalcsFoundRows != 0 { // it would evaluate all rows despite LIMIT 0
-		return nil, refuse("SQL_CALC_FOUND_ROWS in a cursor or SELECT ... INTO that changes something")
+		return nil, refuse("SQL_CALC_FOUND_ROWS in a cursor or SELECT ... INTO that may change something")
 	}
 	if runsOnce {
 		first = withLimit(q.sql, tree, 0)

@@ -235,7 +235,10 @@ func (f *frame) call(s *program.SQL, call *parse.CallStmt, procedure *plan.Routi
 		return raise(errno.ResultSetNotAllowed, "PROCEDURE %s can't return a result set in the given context", name)
 	}
 	targets := make([]program.Target, len(call.Args))
-	err = f.asOneStatement(s, func() error { return f.passArguments(s, call, procedure, callee, marks, targets) })
+	err = f.asOneStatement(s, func() error {
+		defer f.back.FixTime()() // each argument is evaluated by a query of its own
+		return f.passArguments(s, call, procedure, callee, marks, targets)
+	})
 	if err != nil {
 		return err
 	}

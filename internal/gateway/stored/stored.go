@@ -327,9 +327,11 @@ func (r *Runner) pace() error {
 	return r.back.Interrupted()
 }
 
-// AsOneStatement calls run, which evaluates the expressions of a SET or DO one at a time. If run
-// fails, it undoes what the stored functions of the earlier expressions have written.
+// AsOneStatement calls run, which evaluates the expressions of a SET or DO one at a time. They all
+// get the same NOW(). If run fails, it undoes what the stored functions of the earlier expressions
+// have written.
 func (r *Runner) AsOneStatement(tree parse.Statement, run func() error) error {
+	defer r.back.FixTime()()
 	// The enclosing statement of a function or trigger does that.
 	if r.within != "" || !r.callsWriter(tree) {
 		return run()

@@ -1072,6 +1072,14 @@ CREATE PROCEDURE na_pages() BEGIN
 CALL na_pages()
 @mariadb CREATE TEMPORARY TABLE na_copy SELECT SQL_CALC_FOUND_ROWS id FROM na ORDER BY id LIMIT 2
 @mariadb SELECT FOUND_ROWS()
+CREATE PROCEDURE na_page_of(who int) SELECT SQL_CALC_FOUND_ROWS b.id FROM na a JOIN (SELECT 1 AS id UNION SELECT 2) b WHERE a.id = who ORDER BY 1 LIMIT 1
+CREATE PROCEDURE na_first(who int) BEGIN DECLARE n int;
+  SELECT SQL_CALC_FOUND_ROWS b.id INTO n FROM na a JOIN (SELECT 1 AS id UNION SELECT 2) b WHERE a.id = who ORDER BY 1 LIMIT 1; END
+CREATE PROCEDURE na_nested() BEGIN DECLARE n int; SELECT COUNT(*) INTO n FROM na; CALL na_page_of(4); SELECT FOUND_ROWS();
+  CALL na_page_of(-1); SELECT FOUND_ROWS(); CALL na_first(4); SELECT FOUND_ROWS(); END
+CALL na_nested()
+CALL na_first(4) /* and */
+SELECT FOUND_ROWS()
 
 @section one time for a statement
 CREATE TABLE ta (id int PRIMARY KEY, n int, created datetime(6), updated datetime(6), first datetime(6) DEFAULT NOW(6),
@@ -1092,6 +1100,31 @@ SELECT COUNT(DISTINCT updated), SUM(updated = second), SUM(updated > created) FR
 SELECT COUNT(*) FROM ta JOIN ta_log USING (id) WHERE seen = second AND own = second
 SELECT ta_is_constant()
 SELECT NOW(6) > MAX(updated) FROM ta WHERE id = 4
+SET @a = NOW(6), @b = NOW(6)
+SELECT @a = @b, NOW(6) > @a
+CREATE PROCEDURE ta_compare(a datetime(6), b datetime(6)) SELECT COUNT(*), a = b, NOW(6) > b FROM ta
+CALL ta_compare(NOW(6), NOW(6))
+CREATE TEMPORARY TABLE ta_seen (n int, seen datetime(6) DEFAULT NOW(6))
+CREATE TRIGGER ta_gone AFTER DELETE ON ta FOR EACH ROW INSERT INTO ta_seen (n) SELECT COUNT(*) FROM ta_log
+DELETE FROM ta
+SELECT COUNT(*), COUNT(DISTINCT seen) FROM ta_seen
+
+@section time passes in a procedure
+CREATE TABLE tb (id int, at datetime(6), PRIMARY KEY (id, at)) /*!999999 SHARD BY (id) */
+CREATE TABLE tc (id int, step int, at datetime(6) DEFAULT NOW(6), PRIMARY KEY (id, step)) /*!999999 SHARD BY (id) */
+@uncompared
+CREATE PROCEDURE tb_twice(who int) BEGIN INSERT IGNORE INTO tb VALUES (who, NOW(6)); INSERT IGNORE INTO tb VALUES (who, NOW(6)); END
+CREATE PROCEDURE tc_twice(who int) BEGIN INSERT INTO tc (id, step) VALUES (who, 1); INSERT INTO tc (id, step) VALUES (who, 2); END
+BEGIN
+CALL tb_twice(4)
+CALL tb_twice(1)
+COMMIT
+BEGIN
+CALL tc_twice(4)
+CALL tc_twice(1)
+COMMIT
+SELECT id, COUNT(*) FROM tb GROUP BY id ORDER BY id
+SELECT id, COUNT(DISTINCT at) FROM tc GROUP BY id ORDER BY id
 
 @section named locks in a procedure for one shard
 CREATE TABLE ka (id int PRIMARY KEY, n int) /*!999999 SHARD BY (id) */

@@ -3,6 +3,7 @@ package movement
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -40,6 +41,18 @@ func eventsOf(part *reshardv1.Movement) []*stored.Object {
 
 func partsWithEvents(m *reshardv1.Movement) []*reshardv1.Movement {
 	return slices.DeleteFunc(move.Parts(m), func(part *reshardv1.Movement) bool { return len(eventsOf(part)) == 0 })
+}
+
+// withPendingEvents adds the further databases that had an enabled one-time event when their objects
+// were copied. No DDL shows that such an event has run since, and its copy would run it again.
+func (j *Job) withPendingEvents(m *reshardv1.Movement, set databaseSet) databaseSet {
+	set = maps.Clone(set)
+	for _, d := range m.GetDatabases() {
+		if plan := j.copiedObjects[d.GetName()]; plan != nil && slices.ContainsFunc(plan.Objects, stored.IsPending) {
+			set.add(d.GetDbName())
+		}
+	}
+	return set
 }
 
 // HandEventsOver disables the events on the old side of a switch, and then enables them on the new

@@ -151,7 +151,7 @@ func typeOfNumber(text string) string {
 	}
 	x, _ := strconv.ParseFloat(text, 64) // the decoder has checked its syntax
 	// MySQL prints a DOUBLE outside this range with an exponent.
-	const smallestPlain, largestPlain = 1e-4, 1e15
+	const smallestPlain, largestPlain = 1e-15, 1e15
 	isPlain := x == 0 || math.Abs(x) >= smallestPlain && math.Abs(x) < largestPlain
 	shortest := strconv.FormatFloat(x, 'f', -1, 64)
 	isShortest := shortest == strings.TrimSuffix(text, ".0")

@@ -1,6 +1,9 @@
 package props
 
 import (
+	"slices"
+	"strings"
+
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -50,6 +53,69 @@ func (e Env) usesClock(s Statement, uses Uses) bool {
 			if storesRows && storesTime(c) {
 				return true
 			}
+		}
+	}
+	return false
+}
+
+// readsClockAsStep returns what Properties.ReadsClock adds to usesClock: the cases in which no
+// other server and no replay needs the time, because only a temporary table can get it.
+func (e Env) readsClockAsStep(s Statement) bool {
+	if x, ok := s.Tree.(*parse.DDLStmt); ok {
+		return x.Object == "TABLE" && x.Query != nil
+	}
+	// The catalog lacks the defaults of a temporary table, and often the table itself.
+	mayBeTemporary := func(name string) bool {
+		db, t := e.table(name)
+		return t == nil || db.IsTemporary(t.Name)
+	}
+	return s.Class == Write && slices.ContainsFunc(s.Tables, mayBeTemporary)
+}
+
+// maySeeTimePass reports whether a procedure of db may read the clock after its first statement has
+// begun, also through views, column defaults and other stored code.
+func (e Env) maySeeTimePass(db *catalog.Database, procedure *catalog.Routine) bool {
+	if isOneStatement(tokensOf(procedure.Body, procedure.SQLMode, e.Mode)) {
+		return false
+	}
+	readsClock := false
+	f := finder{mode: e.Mode, env: e}
+	f.onBody = func(_ *catalog.Database, code parse.Cursor, _ string) {
+		readsClock = readsClock || namesClock(code)
+	}
+	f.onTable = func(db *catalog.Database, t *catalog.Table, write bool) {
+		if t.View != nil {
+			readsClock = readsClock || e.viewUsesClock(db, t.View)
+		}
+		mayGetTime := func(c catalog.Column) bool { return c.DefaultIsExpr || storesTime(&c) }
+		storesClock := t.Versioned || slices.ContainsFunc(t.Columns, mayGetTime)
+		readsClock = readsClock || write && storesClock
+	}
+	f.addRoutine(db, procedure)
+	return readsClock || f.effects.Dynamic || len(f.elsewhere) > 0
+}
+
+// isOneStatement reports whether a body is a single query or write, with or without BEGIN and END.
+func isOneStatement(body parse.Cursor) bool {
+	isBlock := body.Accept("BEGIN")
+	if !body.Is("SELECT", "INSERT", "REPLACE", "UPDATE", "DELETE") {
+		return false
+	}
+	body.Until(";")
+	body.Accept(";")
+	if isBlock {
+		body.Accept("END")
+	}
+	return body.Empty()
+}
+
+// namesClock reports whether stored code has a function or a variable that gives the current time.
+func namesClock(code parse.Cursor) bool {
+	for i, x := range code {
+		isVariable := strings.EqualFold(x.Name, "timestamp") && follows(code, i, "@@")
+		isDefault := code[i:].Starts("DEFAULT", "(") // that of the column may be NOW()
+		if Function(x.Word).Is(Clock) || isVariable || isDefault {
+			return true
 		}
 	}
 	return false

@@ -23,6 +23,8 @@ type Effects struct {
 	TempTables   bool     // stored code creates temporary tables, or HANDLER opens a table
 	Dynamic      bool     // stored code is hidden or builds SQL, so it may use any user variable
 	ReadsAll     bool     // an XPath expression may read any user variable
+	// CalcsFoundRows is true if stored code has SQL_CALC_FOUND_ROWS.
+	CalcsFoundRows bool
 	// MayAddColumn is true on MariaDB if stored code builds SQL that may add a column to a table.
 	MayAddColumn bool
 	// ReachesHidden is true if stored code may use a variable whose name starts with HiddenPrefix.

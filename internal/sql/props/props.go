@@ -53,9 +53,9 @@ type Properties struct {
 	// Upserts is true with ON DUPLICATE KEY UPDATE. The response then has the AUTO_INCREMENT value
 	// of an existing row.
 	Upserts bool
-	// RepeatableCall is true for a CALL that generates no values, and uses no connection state that
-	// a replay lacks. The planner clears it unless package keyed accepts the procedure's
-	// statements.
+	// RepeatableCall is true for a CALL that generates no values, needs only one time, and uses no
+	// connection state that a replay lacks. The planner clears it unless package keyed accepts the
+	// procedure's statements.
 	RepeatableCall bool
 	// Nontransactional describes the writes that no rollback undoes.
 	Nontransactional Nontransactional
@@ -139,8 +139,9 @@ func (e Env) Derive(s Statement) Properties {
 	}
 	p.ReadColumns, p.ReadsServerFilled = e.readColumns(s, uses)
 	// A read on one server sees one clock by itself, and is never replayed.
-	p.ReadsClock = e.usesClock(s, uses)
-	p.UsesClock = p.ReadsClock && (!s.SingleShard || s.Class == Write)
+	usesClock := e.usesClock(s, uses)
+	p.UsesClock = usesClock && (!s.SingleShard || s.Class == Write)
+	p.ReadsClock = usesClock || e.readsClockAsStep(s)
 	if s.Class == Write {
 		// Only writes enter the redo record.
 		p.UnchangedIf = e.unchangedIf(s, uses)

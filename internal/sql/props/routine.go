@@ -136,5 +136,9 @@ func (e Env) isRepeatableCall(s Statement, effects *Effects) bool {
 	f := newVolatilityFinder(db, e.Mode)
 	summary := f.summarize(tokensOf(procedure.Body, procedure.SQLMode, e.Mode))
 	f.addNested(summary.writes, "")
-	return summary.source == "" && len(f.causes) == 0
+	if summary.source != "" || len(f.causes) > 0 {
+		return false
+	}
+	// A replay needs one time for the whole call, but a server gives each statement its own.
+	return !e.maySeeTimePass(db, procedure)
 }

@@ -331,6 +331,8 @@ func (s *Effects) addResources(code parse.Cursor, i int) {
 	case "TEMPORARY": // CREATE [OR REPLACE] TEMPORARY TABLE
 		previous := code.At(i - 1).Word
 		s.TempTables = s.TempTables || previous == "CREATE" || previous == "REPLACE"
+	case "SQL_CALC_FOUND_ROWS":
+		s.CalcsFoundRows = true
 	case "EXECUTE":
 		s.Dynamic = true
 		s.InsertID = true

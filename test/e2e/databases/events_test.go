@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -16,6 +17,7 @@ import (
 
 // TestEventsAcrossSwitches alters events as soon as a move or a reshard has switched their
 // database. The rest of the workflow must not undo that, and other events must keep their status.
+// No switch may repeat a one-time event.
 func TestEventsAcrossSwitches(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
@@ -40,6 +42,8 @@ func TestEventsAcrossSwitches(t *testing.T) {
 			o.run("reshard create shop.merge --wait --source-shards=-80,80- --target-shards=-")
 			o.alterEventsDuring(db, "reshard switch-traffic --wait shop.merge")
 			o.alterEventsDuring(db, "reshard reverse-traffic --wait shop.merge")
+			o.runOneTimeEventsDuring(db, "reshard switch-traffic --wait shop.merge",
+				"reshard reverse-traffic --wait shop.merge", "reshard switch-traffic --wait shop.merge")
 		})
 	}
 }
@@ -89,4 +93,28 @@ func (o operator) alterEventsDuring(db *sql.DB, command string) {
 		}
 		return nil
 	})
+}
+
+// runOneTimeEventsDuring schedules an event for each second while commands switch the database. A
+// server disables such an event without an entry in its binlog.
+func (o operator) runOneTimeEventsDuring(db *sql.DB, commands ...string) {
+	const events = 30
+	o.exec(db, "CREATE TABLE execution (id INT AUTO_INCREMENT PRIMARY KEY, event INT)")
+	for i := range events {
+		o.exec(db, fmt.Sprintf("CREATE EVENT once_%[1]d ON SCHEDULE AT NOW() + INTERVAL %[1]d SECOND "+
+			"ON COMPLETION PRESERVE DO INSERT INTO execution (event) VALUES (%[1]d)", i))
+	}
+	for _, command := range commands {
+		o.run(command)
+	}
+	o.WaitFor("all one-time events to start", func() error {
+		var pending int
+		err := db.QueryRowContext(o.t.Context(), "SELECT COUNT(*) FROM information_schema.events "+
+			"WHERE event_schema = 'timed' AND event_type = 'ONE TIME' AND status = 'ENABLED'").Scan(&pending)
+		if err == nil && pending > 0 {
+			err = fmt.Errorf("%d are enabled", pending)
+		}
+		return err
+	})
+	o.want(db, "SELECT CONCAT(COUNT(*) > 0, ' ', COUNT(*) - COUNT(DISTINCT event)) FROM execution", "1 0")
 }
