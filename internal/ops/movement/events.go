@@ -43,8 +43,8 @@ func partsWithEvents(m *reshardv1.Movement) []*reshardv1.Movement {
 	return slices.DeleteFunc(move.Parts(m), func(part *reshardv1.Movement) bool { return len(eventsOf(part)) == 0 })
 }
 
-// withPendingEvents adds the further databases that had an enabled one-time event when their objects
-// were copied. No DDL shows that such an event has run since, and its copy would run it again.
+// withPendingEvents adds the further databases that had an enabled one-time event when their
+// objects were copied. No DDL shows that it has run since, and its copy would run it again.
 func (j *Job) withPendingEvents(m *reshardv1.Movement, set databaseSet) databaseSet {
 	set = maps.Clone(set)
 	for _, d := range m.GetDatabases() {

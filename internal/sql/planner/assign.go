@@ -269,7 +269,7 @@ func (p *assignmentPlanner) selectAssigned(e parse.Expr, column *semantics.Colum
 		if mayReturn(unit, result, isBit) {
 			p.refuse("storing a BIT in a string column without CAST")
 		}
-		// MariaDB prints the negation of a zero DOUBLE as -0, but its temporary tables drop the sign.
+		// MariaDB prints a negated zero DOUBLE as -0, but its temporary tables drop the sign.
 		negation, isUnary := result.(*parse.Unary)
 		negatesString := isUnary && negation.Op == "-" && !unit.TypeOf(negation.Expr).Numeric()
 		if negatesString && p.b.env.Mode.MariaDB {
