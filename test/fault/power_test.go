@@ -256,7 +256,7 @@ func (b bankFixture) cutWithoutFlushes() {
 	primaries := b.primaries()
 	for _, shard := range b.Shards() {
 		for _, alias := range b.Tablets(shard) {
-			b.exec(alias, "SET GLOBAL sync_binlog = 0, GLOBAL innodb_flush_log_at_trx_commit = 0, "+
+			b.SetGlobals(alias, "GLOBAL sync_binlog = 0, GLOBAL innodb_flush_log_at_trx_commit = 0, "+
 				"GLOBAL innodb_flush_log_at_timeout = 2700")
 		}
 	}

@@ -31,7 +31,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
-const timeout = 5 * time.Second
+const (
+	timeout    = 5 * time.Second
+	requireTLS = "require_secure_transport"
+)
+
+// errNeedsRestart means that the server has loaded its certificate, but has an outdated setting.
+var errNeedsRestart = errors.New("MariaDB needs one restart")
 
 // Manager manages the TLS settings of one server. A nil *Manager leaves them alone.
 type Manager struct {
@@ -50,9 +56,9 @@ func New(node *transport.Node, dir, addr string, extra []string) (*Manager, erro
 	m := &Manager{node: node, dir: filepath.Join(dir, "tls")}
 	m.settings = map[string]string{"ssl_ca": m.CAFile(), "ssl_cert": m.pairFile(), "ssl_key": m.pairFile()}
 	if node.Mode() == transport.Permissive {
-		m.settings["require_secure_transport"] = "OFF"
+		m.settings[requireTLS] = "OFF"
 	} else if node.VerifiesServer(addr) {
-		m.settings["require_secure_transport"] = "ON"
+		m.settings[requireTLS] = "ON"
 	}
 	for _, line := range extra {
 		name, _, _ := strings.Cut(strings.ReplaceAll(line, "-", "_"), "=")
@@ -101,6 +107,10 @@ func (m *Manager) Run(ctx context.Context, db *dba.DB, mariaDB bool, log *slog.L
 		if err == nil {
 			err = m.apply(ctx, db, mariaDB)
 		}
+		if errors.Is(err, errNeedsRestart) {
+			log.Warn("the server's TLS mode differs from the agent's", "error", err)
+			err = nil // another attempt would not change it
+		}
 		_, down := errors.AsType[*net.OpError](err)
 		if err == nil {
 			applied = slices.Concat(ca, pair)
@@ -116,26 +126,40 @@ func (m *Manager) Run(ctx context.Context, db *dba.DB, mariaDB bool, log *slog.L
 func (m *Manager) apply(ctx context.Context, db *dba.DB, mariaDB bool) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	set := func(names ...string) (statements []string) {
-		for _, name := range names {
-			if v, ok := m.settings[name]; ok {
-				statements = append(statements, "SET GLOBAL "+name+" = "+value.String(v))
-			}
-		}
-		return statements
-	}
-	statements := append(set("ssl_ca", "ssl_cert", "ssl_key"), "ALTER INSTANCE RELOAD TLS")
 	if mariaDB {
-		res, err := db.Query(ctx, "SELECT @@have_ssl")
-		if err != nil {
-			return err
-		}
-		if res.Text(0, 0) != "YES" {
-			return errors.New("MariaDB was started without TLS and needs one restart to enable it")
-		}
-		statements = []string{"FLUSH LOCAL SSL"}
+		return m.applyToMariaDB(ctx, db)
 	}
-	return db.Exec(ctx, append(statements, set("require_secure_transport")...)...)
+	statements := append(m.assignments("ssl_ca", "ssl_cert", "ssl_key"), "ALTER INSTANCE RELOAD TLS")
+	return db.Exec(ctx, append(statements, m.assignments(requireTLS)...)...)
+}
+
+// assignments returns a SET GLOBAL for each of the variables that the Manager controls.
+func (m *Manager) assignments(names ...string) (statements []string) {
+	for _, name := range names {
+		if v, ok := m.settings[name]; ok {
+			statements = append(statements, "SET GLOBAL "+name+" = "+value.String(v))
+		}
+	}
+	return statements
+}
+
+// applyToMariaDB only reloads the files. MariaDB takes the other settings from its option file,
+// because they are read-only or need SUPER, which the agent lacks.
+func (m *Manager) applyToMariaDB(ctx context.Context, db *dba.DB) error {
+	res, err := db.Query(ctx, "SELECT @@have_ssl, IF(@@"+requireTLS+", 'ON', 'OFF')")
+	if err != nil {
+		return err
+	}
+	if res.Text(0, 0) != "YES" {
+		return errors.New("MariaDB was started without TLS and needs one restart to enable it")
+	}
+	if err := db.Exec(ctx, "FLUSH LOCAL SSL"); err != nil {
+		return err
+	}
+	if wanted, ok := m.settings[requireTLS]; ok && res.Text(0, 1) != wanted {
+		return fmt.Errorf("%w to set %s to %s", errNeedsRestart, requireTLS, wanted)
+	}
+	return nil
 }
 
 // Verify connects to the server at addr with verified TLS and returns its certificate. The error

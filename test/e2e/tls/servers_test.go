@@ -11,6 +11,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -72,6 +73,22 @@ func (fx *fixture) waitReloaded() {
 	}
 }
 
+// waitSettingsApplied waits until every agent has given its server all TLS settings.
+func (fx *fixture) waitSettingsApplied() {
+	for _, p := range fx.Processes() {
+		if p.Role != devcluster.RoleTablet {
+			continue
+		}
+		fx.WaitFor("the TLS settings of "+p.Name, func() error {
+			log, err := os.ReadFile(p.Log)
+			if err == nil && !bytes.Contains(log, []byte("the server has loaded its certificate")) {
+				err = errors.New("its log does not report them")
+			}
+			return err
+		})
+	}
+}
+
 func (fx *fixture) wantNoRecovery() {
 	fx.t.Helper()
 	if out := fx.Pelorus("orchestrator", "recovery", "list", "--json"); strings.Contains(out, `"cause"`) {
@@ -122,6 +139,7 @@ func TestRotationUnderLoad(t *testing.T) {
 		}); err == nil {
 			t.Fatal("a server accepts plaintext")
 		}
+		fx.waitSettingsApplied()
 		stolen, before := certstest.Issue(t, fx.ca(), "127.0.0.1"), fx.Running()
 		open, err := transport.Dialer{Node: certstest.Node(t, stolen, certs.Admin), Role: certs.Tablet}.Client().Post(
 			"http://"+fx.addrs[certs.Tablet]+"/pelorus.tablet.v1.TabletService/WatchStatus",

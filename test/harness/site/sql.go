@@ -10,8 +10,10 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/lan"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // serverTimeout limits connecting to a server and running a simple query.
@@ -76,4 +78,23 @@ func (c *Cluster) loginOn(alias string, login credentials.Login) credentials.Log
 	}
 	c.t.Fatalf("there is no tablet %s", alias)
 	return login
+}
+
+// SetGlobals assigns system variables of a tablet's server, as in "GLOBAL a = 1, GLOBAL b = 2". On
+// MariaDB, many need SUPER. Only root has that, and it logs in through the socket.
+func (c *Cluster) SetGlobals(alias, assignments string) {
+	c.t.Helper()
+	ctx, db := c.t.Context(), c.Server(alias)
+	if c.Flavor != servers.MariaDB {
+		_, err := db.ExecContext(ctx, "SET "+assignments)
+		c.must(err)
+		return
+	}
+	var socket string
+	c.must(db.QueryRowContext(ctx, "SELECT @@socket").Scan(&socket))
+	root, err := client.Dial(ctx, client.Config{Network: "unix", Addr: c.Host(alias).Path(socket), User: "root"})
+	c.must(err)
+	defer root.Close()
+	_, err = root.Exec(ctx, "SET "+assignments)
+	c.must(err)
 }
