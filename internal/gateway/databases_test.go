@@ -112,6 +112,8 @@ func (b *fixture) ownNamedLocks(t *testing.T) {
 		expectAll(t, other, "SET @got = NULL", "CALL "+library+".take()", "SELECT @got => 0")
 		expectAll(t, connect(t, b.addr, library), "DROP PROCEDURE take")
 	}
+	expectAll(t, holder, "CREATE PROCEDURE take() SET @got = GET_LOCK('nightly', 0)")
+	expectAll(t, connect(t, b.addr, ""), "CALL own.take()", "SELECT @got => 0")
 
 	mustExec(t, connect(t, b.servers[0].Addr, ""), "CREATE DATABASE own")
 	if err := b.topo.UpdateDatabase(t.Context(), "own", func(d *topov1.Database) error {

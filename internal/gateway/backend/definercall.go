@@ -246,7 +246,8 @@ type definerRows struct {
 	call *definerCall
 
 	columns []wire.Column
-	hadRow  bool
+	// hadRow and hadResultSet ignore the results that the procedure adds.
+	hadRow, hadResultSet bool
 	// ended is true once the whole response has been read. The other fields are then set.
 	ended    bool
 	err      error
@@ -272,6 +273,7 @@ func (r *definerRows) beginResult() {
 	r.columns = nil
 	if r.call.hasRows || r.call.isCall && !r.isAtOutcome() {
 		r.columns = r.Rows.Columns()
+		r.hadResultSet = r.hadResultSet || len(r.columns) > 0
 		return
 	}
 	r.end()
@@ -384,3 +386,5 @@ func (r *definerRows) Err() error { return cmp.Or(r.err, r.Rows.Err()) }
 
 // HadRow reports whether the statement has returned a row so far.
 func (r *definerRows) HadRow() bool { return r.hadRow }
+
+func (r *definerRows) HadResultSet() bool { return r.hadResultSet }

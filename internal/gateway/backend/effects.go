@@ -255,15 +255,23 @@ func (r *Statement) finishQuery(c *pool.Conn, rows response, err error) {
 	if r.plan == nil {
 		return
 	}
-	// Only the server has seen the rows that OFFSET has skipped, or that a procedure has selected.
-	hasHiddenCount := r.plan.Offset != nil || r.plan.IsCall
-	if err == nil && r.plan.Fast != nil && hasHiddenCount {
+	if err == nil && r.plan.Fast != nil && hasHiddenCount(r.plan, rows) {
 		found, ferr := r.b.foundRows(c, rows)
 		r.Found, r.HasFound = found, ferr == nil
 	}
 	if plan.AsGather(r.plan.Root) == nil { // otherwise finisher.Final does it
 		r.b.PullAfter(c, r.plan, err)
 	}
+}
+
+// hasHiddenCount reports whether only the server knows FOUND_ROWS() after a response. It counts the
+// rows that OFFSET has skipped, and those of a procedure's last query. After a procedure without
+// a query, the connection has only the count of some earlier statement.
+func hasHiddenCount(p *plan.Plan, rows response) bool {
+	if !p.IsCall {
+		return p.Offset != nil
+	}
+	return rows.HadResultSet() || p.Effects != nil && p.Effects.CalcsFoundRows
 }
 
 // foundRows returns FOUND_ROWS() of the query on c whose response has just ended.

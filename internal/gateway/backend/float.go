@@ -28,6 +28,7 @@ type response interface {
 	exec.Rows
 	NextResult() bool
 	HadRow() bool
+	HadResultSet() bool
 	SplitLazily()
 }
 

@@ -259,17 +259,20 @@ func (r *Router) locate(
 	return d, false, nil
 }
 
-// NamedLockOwner returns the session's database if it has its own named locks, or nil.
+// NamedLockOwner returns the database of the running code, or else of the session, if that has its
+// own named locks. Otherwise it returns nil.
 func (r *Router) NamedLockOwner(snap *discovery.Snapshot) *discovery.Database {
 	if snap.VSchema == nil {
 		return nil
 	}
-	// A lock that a routine of another database takes must exclude the client's other sessions.
-	name := cmp.Or(r.ClientScope, r.Scope).Database
-	if db := snap.VSchema.Database(name); db == nil || !db.OwnNamedLocks {
-		return nil
+	// The code of such a database must exclude itself for any caller. Other code must exclude the
+	// sessions of its caller's database.
+	for _, scope := range []*Scope{r.Scope, cmp.Or(r.ClientScope, r.Scope)} {
+		if db := snap.VSchema.Database(scope.Database); db != nil && db.OwnNamedLocks {
+			return snap.Databases[scope.Database]
+		}
 	}
-	return snap.Databases[name]
+	return nil
 }
 
 // NamedLockShard returns the shard whose primary holds the session's named locks (GET_LOCK). That

@@ -1077,6 +1077,9 @@ CREATE PROCEDURE na_first(who int) BEGIN DECLARE n int;
   SELECT SQL_CALC_FOUND_ROWS b.id INTO n FROM na a JOIN (SELECT 1 AS id UNION SELECT 2) b WHERE a.id = who ORDER BY 1 LIMIT 1; END
 CREATE PROCEDURE na_nested() BEGIN DECLARE n int; SELECT COUNT(*) INTO n FROM na; CALL na_page_of(4); SELECT FOUND_ROWS();
   CALL na_page_of(-1); SELECT FOUND_ROWS(); CALL na_first(4); SELECT FOUND_ROWS(); END
+CREATE PROCEDURE na_touch(who int) DELETE FROM nb WHERE id = who
+CREATE PROCEDURE na_keeps() BEGIN SELECT SQL_CALC_FOUND_ROWS id FROM na ORDER BY id LIMIT 1; CALL na_touch(-4); SELECT FOUND_ROWS(); END
+@mariadb CALL na_keeps()
 CALL na_nested()
 CALL na_first(4) /* and */
 SELECT FOUND_ROWS()
@@ -1110,21 +1113,21 @@ DELETE FROM ta
 SELECT COUNT(*), COUNT(DISTINCT seen) FROM ta_seen
 
 @section time passes in a procedure
-CREATE TABLE tb (id int, at datetime(6), PRIMARY KEY (id, at)) /*!999999 SHARD BY (id) */
-CREATE TABLE tc (id int, step int, at datetime(6) DEFAULT NOW(6), PRIMARY KEY (id, step)) /*!999999 SHARD BY (id) */
+CREATE TABLE timed (id int, at datetime(6), PRIMARY KEY (id, at)) /*!999999 SHARD BY (id) */
+CREATE TABLE stamped (id int, step int, at datetime(6) DEFAULT NOW(6), PRIMARY KEY (id, step)) /*!999999 SHARD BY (id) */
 @uncompared
-CREATE PROCEDURE tb_twice(who int) BEGIN INSERT IGNORE INTO tb VALUES (who, NOW(6)); INSERT IGNORE INTO tb VALUES (who, NOW(6)); END
-CREATE PROCEDURE tc_twice(who int) BEGIN INSERT INTO tc (id, step) VALUES (who, 1); INSERT INTO tc (id, step) VALUES (who, 2); END
+CREATE PROCEDURE timed_twice(who int) BEGIN INSERT IGNORE INTO timed VALUES (who, NOW(6)); INSERT IGNORE INTO timed VALUES (who, NOW(6)); END
+CREATE PROCEDURE stamped_twice(who int) BEGIN INSERT INTO stamped (id, step) VALUES (who, 1); INSERT INTO stamped (id, step) VALUES (who, 2); END
 BEGIN
-CALL tb_twice(4)
-CALL tb_twice(1)
+CALL timed_twice(4)
+CALL timed_twice(1)
 COMMIT
 BEGIN
-CALL tc_twice(4)
-CALL tc_twice(1)
+CALL stamped_twice(4)
+CALL stamped_twice(1)
 COMMIT
-SELECT id, COUNT(*) FROM tb GROUP BY id ORDER BY id
-SELECT id, COUNT(DISTINCT at) FROM tc GROUP BY id ORDER BY id
+SELECT id, COUNT(*) FROM timed GROUP BY id ORDER BY id
+SELECT id, COUNT(DISTINCT at) FROM stamped GROUP BY id ORDER BY id
 
 @section named locks in a procedure for one shard
 CREATE TABLE ka (id int PRIMARY KEY, n int) /*!999999 SHARD BY (id) */

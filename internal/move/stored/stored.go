@@ -68,16 +68,16 @@ func modeOf(o *Object) parse.Mode { return parse.Mode{}.WithSQLMode(o.GetSqlMode
 
 func lexemes(o *Object) parse.Cursor { return parse.Lexemes(o.GetSql(), modeOf(o)) }
 
-// IsPending reports whether o is a one-time event that is not known to have run. When it runs, its
-// server may disable it without an entry in the binlog.
-func IsPending(o *Object) bool {
+// MayExpire reports whether o is an event that may still have a last execution, because it has AT
+// or ENDS. Its server can then disable it without an entry in the binlog.
+func MayExpire(o *Object) bool {
 	isDisabled := o.Enabled != nil && !o.GetEnabled()
 	if o.GetKind() != Event || isDisabled {
 		return false
 	}
 	x := parse.ParseHeader(o.GetSql(), modeOf(o))
 	isParsed := x != nil && x.Stored != nil && x.Stored.Schedule != nil
-	return !isParsed || x.Stored.Schedule.At != nil
+	return !isParsed || x.Stored.Schedule.At != nil || x.Stored.Schedule.Ends != nil
 }
 
 // MayRenameTables reports whether o is a procedure or an event with dynamic SQL or a rename.

@@ -25,7 +25,8 @@ type Rows struct {
 	inRows bool   // the current result has unread rows
 	out    uint16 // status flags to add to the end of the result, see wire.AfterOutParams
 	closed bool
-	hadRow bool
+	// hadRow and hadResultSet describe all results so far.
+	hadRow, hadResultSet bool
 	// lazy makes Values split a text row. unsplit is true until it has.
 	lazy, unsplit bool
 
@@ -85,7 +86,7 @@ func (r *Rows) readColumns(p []byte) error {
 	if err != nil {
 		return err
 	}
-	r.cols = make([]wire.Column, n)
+	r.cols, r.hadResultSet = make([]wire.Column, n), true
 	r.values = make([][]byte, n)
 	for i := range r.cols {
 		if p, err = r.k.read(); err != nil {
@@ -188,6 +189,9 @@ func (r *Rows) Next() bool {
 
 // HadRow reports whether any row of the response has been read or discarded so far.
 func (r *Rows) HadRow() bool { return r.hadRow }
+
+// HadResultSet reports whether any result of the response so far has had columns.
+func (r *Rows) HadResultSet() bool { return r.hadResultSet }
 
 // Raw returns the payload of the current row. It is valid until the next call to Next.
 func (r *Rows) Raw() []byte { return r.raw }

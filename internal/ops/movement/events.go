@@ -43,12 +43,12 @@ func partsWithEvents(m *reshardv1.Movement) []*reshardv1.Movement {
 	return slices.DeleteFunc(move.Parts(m), func(part *reshardv1.Movement) bool { return len(eventsOf(part)) == 0 })
 }
 
-// withPendingEvents adds the further databases that had an enabled one-time event when their
-// objects were copied. No DDL shows that it has run since, and its copy would run it again.
-func (j *Job) withPendingEvents(m *reshardv1.Movement, set databaseSet) databaseSet {
+// withExpiringEvents adds the further databases in which an event may have expired since their
+// objects were copied. No DDL shows that, and the copy would repeat the last execution.
+func (j *Job) withExpiringEvents(m *reshardv1.Movement, set databaseSet) databaseSet {
 	set = maps.Clone(set)
 	for _, d := range m.GetDatabases() {
-		if plan := j.copiedObjects[d.GetName()]; plan != nil && slices.ContainsFunc(plan.Objects, stored.IsPending) {
+		if plan := j.copiedObjects[d.GetName()]; plan != nil && slices.ContainsFunc(plan.Objects, stored.MayExpire) {
 			set.add(d.GetDbName())
 		}
 	}

@@ -196,7 +196,7 @@ func (j *Job) installTriggers(
 	sameObjects := copied != nil &&
 		slices.EqualFunc(copied.Objects, plan.Objects, func(a, b *stored.Object) bool { return proto.Equal(a, b) })
 	unchanged := sameObjects && len(plan.Obstacles) == 0
-	changed = j.withPendingEvents(m, j.withUncopied(m, changed))
+	changed = j.withExpiringEvents(m, j.withUncopied(m, changed))
 	if unchanged && changed.isEmpty() && !stopsStreamsEarly(m) {
 		return nil
 	}

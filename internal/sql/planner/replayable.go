@@ -41,6 +41,9 @@ func isInvalid(p *plan.Plan) bool {
 
 // judgeReplay sets Replay for a plan that has its properties.
 func (b *builder) judgeReplay(p *plan.Plan, stmt parse.Statement) {
+	if p.SeesTimePass {
+		p.Replay.Reason = "a procedure with several statements that reads or stores the current time"
+	}
 	if p.Class != plan.Write && !p.RepeatableCall {
 		return
 	}

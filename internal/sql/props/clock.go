@@ -95,9 +95,16 @@ func (e Env) maySeeTimePass(db *catalog.Database, procedure *catalog.Routine) bo
 	return readsClock || f.effects.Dynamic || len(f.elsewhere) > 0
 }
 
-// isOneStatement reports whether a body is a single query or write, with or without BEGIN and END.
+// isOneStatement reports whether a body is a single query or write, apart from simple variables.
 func isOneStatement(body parse.Cursor) bool {
 	isBlock := body.Accept("BEGIN")
+	for isBlock && body.Is("DECLARE") {
+		declaration := body.Until(";")
+		body.Next()
+		if !declaresConstant(declaration) {
+			return false
+		}
+	}
 	if !body.Is("SELECT", "INSERT", "REPLACE", "UPDATE", "DELETE") {
 		return false
 	}
@@ -109,11 +116,22 @@ func isOneStatement(body parse.Cursor) bool {
 	return body.Empty()
 }
 
+// declaresConstant reports whether a DECLARE has only variables, which begin as NULL or a literal.
+func declaresConstant(declaration parse.Cursor) bool {
+	if declaration.Has("HANDLER", "CURSOR") {
+		return false
+	}
+	declaration.Until("DEFAULT")
+	const defaultAndValue = 2
+	return len(declaration) <= defaultAndValue && !namesClock(declaration)
+}
+
 // namesClock reports whether stored code has a function or a variable that gives the current time.
 func namesClock(code parse.Cursor) bool {
 	for i, x := range code {
 		isVariable := strings.EqualFold(x.Name, "timestamp") && follows(code, i, "@@")
-		isDefault := code[i:].Starts("DEFAULT", "(") // that of the column may be NOW()
+		// DEFAULT(column) may be NOW().
+		isDefault := code[i:].Starts("DEFAULT", "(") && code.At(i+2).Name != ""
 		if Function(x.Word).Is(Clock) || isVariable || isDefault {
 			return true
 		}

@@ -57,6 +57,9 @@ type Properties struct {
 	// connection state that a replay lacks. The planner clears it unless package keyed accepts the
 	// procedure's statements.
 	RepeatableCall bool
+	// SeesTimePass is true if only the clock rules RepeatableCall out. A replay needs one time for
+	// the whole call, but a server gives each statement of a procedure its own.
+	SeesTimePass bool
 	// Nontransactional describes the writes that no rollback undoes.
 	Nontransactional Nontransactional
 	// CallsWriter is true for a query that calls a stored function which may change rows, either
@@ -152,7 +155,10 @@ func (e Env) Derive(s Statement) Properties {
 	}
 	p.HasInnerQuery = s.Locks && e.hasInnerQuery(s)
 	p.CallsWriter = s.Class == Read && code.writes
-	p.RepeatableCall = e.isRepeatableCall(s, effects)
+	if e.isRepeatableCall(s, effects) {
+		p.SeesTimePass = e.callSeesTimePass(s.Tree.(*parse.CallStmt))
+		p.RepeatableCall = !p.SeesTimePass
+	}
 	if s.Class == Write || p.RepeatableCall || p.CallsWriter {
 		p.Nontransactional = e.nontransactional(s, uses, code.indirect)
 	}

@@ -108,7 +108,14 @@ func (e Env) namesOtherDatabase(db *catalog.Database, code parse.Cursor, i int) 
 	return isCall || slices.Contains(beforeObject, code.At(i-1).Word) || e.Catalog.Database(code[i].Name) != nil
 }
 
-// isRepeatableCall returns Properties.RepeatableCall. effects are those of the statement.
+// callSeesTimePass returns Properties.SeesTimePass for a CALL that isRepeatableCall accepts.
+func (e Env) callSeesTimePass(call *parse.CallStmt) bool {
+	db := e.Catalog.Database(cmp.Or(call.Name.Schema.Name, e.Database))
+	return e.maySeeTimePass(db, db.Procedure(call.Name.Name.Name))
+}
+
+// isRepeatableCall returns Properties.RepeatableCall, without regard to the clock. effects are
+// those of the statement.
 func (e Env) isRepeatableCall(s Statement, effects *Effects) bool {
 	call, ok := s.Tree.(*parse.CallStmt)
 	if !ok {
@@ -136,9 +143,5 @@ func (e Env) isRepeatableCall(s Statement, effects *Effects) bool {
 	f := newVolatilityFinder(db, e.Mode)
 	summary := f.summarize(tokensOf(procedure.Body, procedure.SQLMode, e.Mode))
 	f.addNested(summary.writes, "")
-	if summary.source != "" || len(f.causes) > 0 {
-		return false
-	}
-	// A replay needs one time for the whole call, but a server gives each statement its own.
-	return !e.maySeeTimePass(db, procedure)
+	return summary.source == "" && len(f.causes) == 0
 }

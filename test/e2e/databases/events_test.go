@@ -4,7 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -17,7 +17,7 @@ import (
 
 // TestEventsAcrossSwitches alters events as soon as a move or a reshard has switched their
 // database. The rest of the workflow must not undo that, and other events must keep their status.
-// No switch may repeat a one-time event.
+// No switch may repeat an event's last execution.
 func TestEventsAcrossSwitches(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
@@ -42,7 +42,7 @@ func TestEventsAcrossSwitches(t *testing.T) {
 			o.run("reshard create shop.merge --wait --source-shards=-80,80- --target-shards=-")
 			o.alterEventsDuring(db, "reshard switch-traffic --wait shop.merge")
 			o.alterEventsDuring(db, "reshard reverse-traffic --wait shop.merge")
-			o.runOneTimeEventsDuring(db, "reshard switch-traffic --wait shop.merge",
+			o.expireEventsDuring("reshard switch-traffic --wait shop.merge",
 				"reshard reverse-traffic --wait shop.merge", "reshard switch-traffic --wait shop.merge")
 		})
 	}
@@ -95,26 +95,34 @@ func (o operator) alterEventsDuring(db *sql.DB, command string) {
 	})
 }
 
-// runOneTimeEventsDuring schedules an event for each second while commands switch the database. A
-// server disables such an event without an entry in its binlog.
-func (o operator) runOneTimeEventsDuring(db *sql.DB, commands ...string) {
-	const events = 30
-	o.exec(db, "CREATE TABLE execution (id INT AUTO_INCREMENT PRIMARY KEY, event INT)")
-	for i := range events {
-		o.exec(db, fmt.Sprintf("CREATE EVENT once_%[1]d ON SCHEDULE AT NOW() + INTERVAL %[1]d SECOND "+
-			"ON COMPLETION PRESERVE DO INSERT INTO execution (event) VALUES (%[1]d)", i))
+// expireEventsDuring schedules last executions for each second while commands switch the database.
+// A server disables such an event without an entry in its binlog. Each kind of schedule has a
+// database of its own, so that one does not make the switch read the other.
+func (o operator) expireEventsDuring(commands ...string) {
+	const seconds = 20
+	schedules := map[string]string{
+		"once":   "AT NOW() + INTERVAL ? SECOND",
+		"ending": "EVERY 1 DAY STARTS NOW() + INTERVAL ? SECOND ENDS NOW() + INTERVAL 1 HOUR",
 	}
+	databases := map[string]*sql.DB{}
+	for name := range schedules {
+		databases[name] = o.tenant(name, "CREATE TABLE execution (id INT AUTO_INCREMENT PRIMARY KEY, event INT)")
+	}
+	for i := 1; i <= seconds; i++ {
+		for name, schedule := range schedules {
+			o.exec(databases[name], strings.ReplaceAll("CREATE EVENT last_? ON SCHEDULE "+schedule+
+				" ON COMPLETION PRESERVE DO INSERT INTO execution (event) VALUES (?)", "?", strconv.Itoa(i)))
+		}
+	}
+	end := time.Now().Add((seconds + 2) * time.Second)
 	for _, command := range commands {
 		o.run(command)
 	}
-	o.WaitFor("all one-time events to start", func() error {
-		var pending int
-		err := db.QueryRowContext(o.t.Context(), "SELECT COUNT(*) FROM information_schema.events "+
-			"WHERE event_schema = 'timed' AND event_type = 'ONE TIME' AND status = 'ENABLED'").Scan(&pending)
-		if err == nil && pending > 0 {
-			err = fmt.Errorf("%d are enabled", pending)
-		}
-		return err
-	})
-	o.want(db, "SELECT CONCAT(COUNT(*) > 0, ' ', COUNT(*) - COUNT(DISTINCT event)) FROM execution", "1 0")
+	if err := retry.Sleep(o.t.Context(), time.Until(end)); err != nil {
+		o.t.Fatal(err)
+	}
+	for name, db := range databases {
+		o.want(db, "SELECT COUNT(*) > 0 FROM "+name+".execution", "1")
+		o.want(db, "SELECT COUNT(*) - COUNT(DISTINCT event) FROM "+name+".execution", "0")
+	}
 }
