@@ -252,6 +252,9 @@ func (p *insertPair) random(t *testing.T) {
 	p.same(t, "INSERT INTO t VALUES (6, 'c', 7, 2), (7, 'h', 8, 1), (NULL, 'G', 9, 2)")
 	p.sameRandom(t, "", "INSERT IGNORE INTO t VALUES (2, 'h', 0, 1), (6, 'g', 1, 1), (11, 'c', 8, 2) "+
 		"ON DUPLICATE KEY UPDATE "+changeTwoKeys)
+	// The fraction makes the prepared statement run as text, and its warning must not be repeated.
+	p.createTable(t, "t", "(k INT PRIMARY KEY, u VARCHAR(4), v INT, w TINYINT)")
+	p.sameRandom(t, "", "@exec INSERT INTO t VALUES (4.4, 'g', 4, 1) ON DUPLICATE KEY UPDATE w = VALUES(w)")
 
 	rng := testenv.Rand(t)
 	for _, table := range []string{

@@ -115,6 +115,7 @@ func (b *fixture) modifyScript(t *testing.T, single, gw *client.Conn, audit *ent
 		t.Fatal(err)
 	}
 	writes := regexp.MustCompile(`^(UPDATE|DELETE|WITH)`)
+	hasCommitted := false
 	for n, line := range strings.Split(string(script), "\n") {
 		line, plain := strings.CutPrefix(strings.TrimPrefix(line, "@"+b.flavor+" "), "@plain ")
 		line, refused := strings.CutPrefix(line, "@refused ")
@@ -134,7 +135,14 @@ func (b *fixture) modifyScript(t *testing.T, single, gw *client.Conn, audit *ent
 		}
 		if !writes.MatchString(line) || plain {
 			_ = same(line) && plain && sameTables(t, gw, line, same)
+			hasCommitted = true
 			continue
+		}
+		// Two shards of this fixture share a server. If the deletion of a decision began to wait
+		// between their locks for a snapshot, all three would wait for each other.
+		if hasCommitted {
+			b.waitRedoPurged(t)
+			hasCommitted = false
 		}
 		for _, protocol := range []string{"", "@exec "} {
 			same("BEGIN")

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -14,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/show"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -96,6 +98,16 @@ type result struct {
 func (r *result) warn(warnings ...backend.Warning) {
 	r.run.Warnings = append(r.run.Warnings, warnings...)
 	r.ok.Warnings += uint16(len(warnings))
+}
+
+// dropSyntaxWarnings removes the warnings about deprecated syntax from the result of a statement
+// that has succeeded.
+func (r *result) dropSyntaxWarnings() {
+	listed := len(r.run.Warnings)
+	isAboutSyntax := func(w backend.Warning) bool { return w.Code == errno.DeprecatedSyntax }
+	r.run.Warnings = slices.DeleteFunc(r.run.Warnings, isAboutSyntax)
+	// The count can exceed the list, which max_error_count limits.
+	r.ok.Warnings -= min(uint16(listed-len(r.run.Warnings)), r.ok.Warnings)
 }
 
 // execute runs the plan of st through the executor, and encodes its rows for the client.

@@ -352,6 +352,11 @@ func (s *Session) runStages(st *statement) error {
 	if st.hidesRows && res.run != nil {
 		backend.HideRowValues(res.run.Warnings)
 	}
+	// The servers have parsed text, but the client got those warnings from COM_STMT_PREPARE. An
+	// Insert operator has removed them already, because it counts warnings in its info string.
+	if err == nil && st.binary && st.plan.Class == plan.Write {
+		res.dropSyntaxWarnings()
+	}
 	if err == nil && bypassed != "" {
 		res.warn(backend.WarningOf(errcode.New(errcode.GlobalIndexBypassed, bypassed)))
 	}
