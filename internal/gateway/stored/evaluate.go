@@ -129,6 +129,9 @@ func (r *Runner) evaluateParts(
 		return nil, err
 	}
 	row, err := r.readRow(query, env, types, ignores)
+	if errno.Is(err, errno.IncorrectValue) && mayAssignInvalidText(list, to) {
+		return nil, refuse("a hexadecimal literal that becomes invalid text on its way to a binary variable")
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -136,6 +139,22 @@ func (r *Runner) evaluateParts(
 		values[i] = r.asAssigned(list[i], row[n], to[i])
 	}
 	return values, nil
+}
+
+// mayAssignInvalidText reports whether an expression for a binary target may be text with invalid
+// bytes, as IF(c, name, x'ff') is. A server copies those bytes, but a query rejects them on their
+// way to the gateway. A handler must not catch that error, which the code would not have met.
+func mayAssignInvalidText(list []parse.Expr, to []*catalog.Type) bool {
+	isHex := func(n parse.Node) bool {
+		literal, ok := n.(*parse.Literal)
+		return ok && literal.Kind == parse.LitHex
+	}
+	for i, e := range list {
+		if to[i] != nil && to[i].Kind == value.KindBytes && contains(e, isHex) {
+			return true
+		}
+	}
+	return false
 }
 
 // asAssigned returns the value of an expression for a type, which may be nil. MySQL assigns a time
