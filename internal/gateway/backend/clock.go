@@ -20,6 +20,15 @@ func (b *Backend) needsFixedTime(pl *plan.Plan) bool {
 	return b.fixedTime != 0 && readsClock
 }
 
+// ApplyFixedTime gives c the time of FixTime, if there is one. It is for queries without a plan. The
+// connection is reset when the query's statement ends, or when it returns to its pool.
+func (b *Backend) ApplyFixedTime(ctx context.Context, c *pool.Conn) error {
+	if b.fixedTime == 0 || b.setsTimestamp() {
+		return nil
+	}
+	return c.SetClock(ctx, b.fixedTime)
+}
+
 // setClock makes NOW() on c return the same time as on the statement's other connections. write is
 // true if the next query on c changes rows.
 func (r *Statement) setClock(ctx context.Context, c *pool.Conn, write bool) error {

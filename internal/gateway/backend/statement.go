@@ -234,7 +234,13 @@ func (r *Statement) WithConn(
 		c.KillHard.Store(r.mayWrite(q) && b.cfg.MariaDB)
 		c.Dirty = c.Dirty || DirtiesConn(pl)
 		b.track(c, true)
-		ok, err := f(b.ctx, c)
+		var ok wire.OK
+		if b.needsFixedTime(pl) {
+			err = b.ApplyFixedTime(b.ctx, c)
+		}
+		if err == nil {
+			ok, err = f(b.ctx, c)
+		}
 		return ok, r.finishAutocommit(buffering.Shard(sh), c, wire.OK{Status: ok.Status}, err, r.mayWrite(q))
 	}
 	p, err := b.Join(b.WaitContext(), to, q.Write || q.Lock)

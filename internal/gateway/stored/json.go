@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -70,6 +71,9 @@ func (r *Runner) hasJSONCheck(db *catalog.Database, column *program.Variable) (b
 // A document shows a BIT or a binary string in Base64, together with the number of its type. Every
 // constant has the type VARBINARY, so the result is a string with the text that the document shows.
 func (r *Runner) asJSONElement(d datum, s *program.SQL, at parse.Span) (datum, error) {
+	if !r.mariaDB && isLongTime(d) && becomesElement(s.Tree, at) {
+		return d, refuse("a TIME of 32 hours or more in a JSON document, which MySQL would change,")
+	}
 	if d.isNull() || !r.needsTypeInJSON(d.typ, s.Tree, at) {
 		return d, nil
 	}
@@ -135,6 +139,22 @@ func (r *Runner) needsTypeInJSON(t *catalog.Type, tree parse.Statement, at parse
 	if !isOtherBinary && t.Kind != value.KindBit && t.Kind != value.KindGeometry {
 		return false
 	}
+	return becomesElement(tree, at)
+}
+
+// isLongTime reports whether d is a TIME with more hours than a JSON document of MySQL can keep. A
+// document has five bits for them, and the excess becomes days of only 24 hours.
+func isLongTime(d datum) bool {
+	if d.isNull() || d.typ == nil || d.typ.Kind != value.KindTime {
+		return false
+	}
+	digits, _, _ := bytes.Cut(bytes.TrimPrefix(d.data, []byte("-")), []byte(":"))
+	hours, err := strconv.Atoi(string(digits))
+	return err != nil || hours >= 32
+}
+
+// becomesElement reports whether the expression at a place may become a part of a JSON document.
+func becomesElement(tree parse.Statement, at parse.Span) bool {
 	element, _ := outermostChoice(tree, at)
 	return isArgument(tree, element, func(function string, position int) bool {
 		if function == "JSON_ARRAYAGG" || function == "JSON_OBJECTAGG" && position == 1 {

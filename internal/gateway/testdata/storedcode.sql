@@ -1136,3 +1136,49 @@ CREATE PROCEDURE ka_add(who int) BEGIN IF GET_LOCK(CONCAT('ka', who), 5) THEN UP
 CALL ka_add(1)
 CALL ka_add(4)
 SELECT IS_FREE_LOCK('ka1'), IS_FREE_LOCK('ka4'), RELEASE_ALL_LOCKS()
+
+@section counts of the caller
+CREATE TABLE ic (id int PRIMARY KEY, n int) /*!999999 SHARD BY (id) */
+CREATE TABLE ic_seen (id int, step int, n int, PRIMARY KEY (id, step)) /*!999999 SHARD BY (id) */
+INSERT INTO ic VALUES (1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (6, 0), (7, 0)
+CREATE PROCEDURE ic_maybe(who int, counts int) BEGIN DECLARE c int;
+  IF counts THEN SELECT SQL_CALC_FOUND_ROWS id INTO c FROM ic WHERE id = who; END IF; END
+SELECT id FROM ic ORDER BY id LIMIT 6, 1
+CALL ic_maybe(4, 0)
+SELECT FOUND_ROWS()
+CALL ic_maybe(4, 1)
+SELECT FOUND_ROWS()
+CREATE PROCEDURE ic_found(who int) BEGIN DELETE FROM ic_seen WHERE id = who AND step = 1; INSERT INTO ic_seen VALUES (who, 1, FOUND_ROWS()); END
+SELECT id FROM ic ORDER BY id LIMIT 6, 1
+CALL ic_found(4)
+CREATE PROCEDURE ic_changed(who int, writes int) BEGIN IF writes THEN UPDATE ic SET n = n + 1 WHERE id = who; END IF;
+  INSERT INTO ic_seen VALUES (who, 2 + writes, ROW_COUNT()); END
+UPDATE ic SET n = n + 1
+CALL ic_changed(4, 0)
+CALL ic_changed(4, 1)
+CREATE PROCEDURE ic_first() BEGIN DECLARE n int; GET DIAGNOSTICS n = ROW_COUNT; SELECT n, ROW_COUNT(); END
+UPDATE ic SET n = n + 1
+CALL ic_first()
+CREATE FUNCTION ic_last() RETURNS int READS SQL DATA RETURN ROW_COUNT()
+UPDATE ic SET n = n + 1
+SELECT ic_last()
+CREATE TRIGGER ic_added AFTER INSERT ON ic FOR EACH ROW INSERT INTO ic_seen VALUES (NEW.id, 4, ROW_COUNT())
+UPDATE ic SET n = n + 1
+INSERT INTO ic VALUES (8, 0)
+
+@section one time beside a named lock
+SET @a = NOW(6), @b = IF(GET_LOCK('one time', 0), NOW(6), 0), @c = IF(RELEASE_LOCK('one time'), NOW(6), 0)
+SELECT @a = @b, @a = @c, @a < NOW(6)
+SET @a = NULL, @b = NULL, @c = NULL
+
+@section a long TIME in JSON
+CREATE TABLE lt (id int PRIMARY KEY, spent time) /*!999999 SHARD BY (id) */
+CREATE TABLE lt_log (id int PRIMARY KEY, doc json) /*!999999 SHARD BY (id) */
+CREATE TRIGGER lt_added AFTER INSERT ON lt FOR EACH ROW INSERT INTO lt_log VALUES (NEW.id + 101, JSON_OBJECT('t', NEW.spent))
+INSERT INTO lt VALUES (1, '31:59:59'), (4, '-31:59:59'), (5, NULL)
+@mysql @refused INSERT INTO lt VALUES (2, '32:00:00')
+@mysql @refused INSERT INTO lt VALUES (2, '-100:00:01')
+@mysql @refused INSERT INTO lt_log SELECT id + 200, JSON_ARRAY(spent) FROM lt
+@mysql @refused INSERT INTO lt_log SELECT * FROM (SELECT id + 200, JSON_ARRAY(spent) FROM lt) AS d
+@mysql @refused INSERT INTO lt_log VALUES (1, (SELECT JSON_ARRAY(spent) FROM lt WHERE id = 4))
+INSERT INTO lt_log SELECT id + 200, JSON_ARRAY(CAST(spent AS CHAR)) FROM lt

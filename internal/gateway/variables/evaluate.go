@@ -174,6 +174,9 @@ func (v *Variables) Evaluate(snap *discovery.Snapshot, e parse.Expr, sql []byte)
 	}
 	var out string
 	query := func(ctx context.Context, c *pool.Conn) error {
+		if err := v.back.ApplyFixedTime(ctx, c); err != nil {
+			return err
+		}
 		cols, rows, err := backend.QueryAll(ctx, c, q, 2)
 		if err != nil {
 			return err

@@ -211,7 +211,7 @@ func (x *code) checkUserFunctions(body string) {
 	if !x.database.Sharded {
 		return
 	}
-	if function := props.ClientFunction(parse.Lexemes([]byte(body), x.mode)); function != "" {
+	if function := props.ClientFunction([]byte(body), x.mode); function != "" {
 		x.fail(&Fault{
 			Reason: "on a server, " + function + "() would describe the gateway's connection instead of the client's",
 			Fix:    "pass the value in a variable",

@@ -162,7 +162,7 @@ func (st Statement) asksForUser() bool {
 	if x.Stored == nil || !slices.Contains([]string{"TRIGGER", "PROCEDURE", "FUNCTION", "EVENT"}, x.Object) {
 		return false
 	}
-	return props.ClientFunction(parse.Lexemes(st.SQL, st.Mode).Within(x.Stored.Body)) != ""
+	return props.ClientFunction(x.Stored.Body.Text(parse.WithoutCommentMarkers(st.SQL, st.Mode)), st.Mode) != ""
 }
 
 // affectsPlacement reports whether a statement is of a kind that can change a vschema or conflict

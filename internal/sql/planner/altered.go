@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -124,15 +125,29 @@ func (p *assignmentPlanner) mayBeAltered(e parse.Expr) (found bool) {
 	return found
 }
 
-// putsTimeIntoDocument reports whether e makes a TIME column a part of a JSON document. MySQL
-// changes the hours of a long TIME each time that it copies such a document.
-func (p *assignmentPlanner) putsTimeIntoDocument(e parse.Expr) bool {
+// timeInDocument describes what putsTimeIntoDocument finds, for an error.
+const timeInDocument = "a JSON document with a TIME without CAST"
+
+// putsTimeIntoDocument reports whether n is a call that makes a TIME column a part of a JSON
+// document. MySQL changes the hours of a long TIME each time that it copies such a document.
+func putsTimeIntoDocument(u *semantics.Unit, n parse.Node) bool {
 	isTime := func(c *semantics.Column) bool { return hasKind(c, value.KindTime) }
-	return dependsOn(p.Unit, e, func(u *semantics.Unit, n parse.Node) bool {
-		call, isCall := n.(*parse.FuncCall)
-		return isCall && strings.HasPrefix(call.Name, "JSON_") &&
-			slices.ContainsFunc(call.Args, func(arg parse.Expr) bool { return mayReturn(u, arg, isTime) })
+	call, isCall := n.(*parse.FuncCall)
+	return isCall && strings.HasPrefix(call.Name, "JSON_") &&
+		slices.ContainsFunc(call.Args, func(arg parse.Expr) bool { return mayReturn(u, arg, isTime) })
+}
+
+// checkDocuments refuses an INSERT whose gathered rows may have such a document.
+func (ins *insertPlanner) checkDocuments(source parse.Node) error {
+	found := false
+	ins.Walk(source, func(u *semantics.Unit, n parse.Node) bool {
+		found = found || putsTimeIntoDocument(u, n)
+		return !found
 	})
+	if found && !ins.b.env.Mode.MariaDB {
+		return errcode.New(errcode.Unsupported, "across shards, "+timeInDocument, "use CAST(column AS CHAR)")
+	}
+	return nil
 }
 
 // computesWithLongBit reports whether e has arithmetic on a BIT(64), other than by bit operators.

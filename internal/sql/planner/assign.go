@@ -609,8 +609,8 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Te
 	if needs.use.Role != plan.RoleReturned && p.b.env.Mode.MariaDB && p.computesWithLongBit(e) {
 		p.refuse("arithmetic on a BIT(64) without CAST")
 	}
-	if needs.use.Role != plan.RoleReturned && !p.b.env.Mode.MariaDB && p.putsTimeIntoDocument(e) {
-		p.refuse("a JSON document with a TIME without CAST")
+	if needs.use.Role != plan.RoleReturned && !p.b.env.Mode.MariaDB && dependsOn(p.Unit, e, putsTimeIntoDocument) {
+		p.refuse(timeInDocument)
 	}
 	text := plan.Wrap("(", p.ed.compile(e.Range()), ")")
 	class := p.TypeOf(e).Class

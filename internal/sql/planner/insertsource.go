@@ -219,6 +219,9 @@ func (ins *insertPlanner) planSource() (err error) {
 		return errcode.New(errcode.Unsupported, "LAST_INSERT_ID(expr) in an INSERT ... SELECT across shards",
 			"set the value in a separate statement")
 	}
+	if err := ins.checkDocuments(x.Query); err != nil {
+		return err
+	}
 	// The query is planned again by itself, so it starts from the client's text without edits.
 	ed := &editor{b: ins.b}
 	for _, item := range ins.extra {
@@ -255,6 +258,11 @@ func (ins *insertPlanner) gatherValues() (err error) {
 	// final query is a VALUES list for the staging table, in which each row starts with its number.
 	const verb = "DO "
 	op := ins.op
+	for _, e := range slices.Concat(ins.rows()...) {
+		if err := ins.checkDocuments(e); err != nil {
+			return err
+		}
+	}
 	var rows []*plan.Text
 	for i, row := range op.Rows {
 		values := []*plan.Text{plan.FixedText(strconv.Itoa(i + 1))}

@@ -49,10 +49,7 @@ func (p *parser) receivers(name parse.Cursor) []*Variable {
 	case len(name) == 3:
 		v = p.field(fields, name[0].Name, name[2].Name)
 	}
-	if v == nil {
-		p.refuse("an assignment to %.40q", name.At(0).Name)
-	}
-	return []*Variable{v}
+	return []*Variable{p.assignable(v, name.At(0).Name)}
 }
 
 // typedNames declares a list such as "a INT, b TEXT".
@@ -94,7 +91,10 @@ func (p *parser) rowVariable(name string, t parse.Cursor) record {
 
 // anchor returns a table from which variables take their types. It is empty after a refusal.
 func (p *parser) anchor(database, name string) *catalog.Table {
-	def := p.db.Table(name)
+	var def *catalog.Table
+	if p.db != nil {
+		def = p.db.Table(name)
+	}
 	if def == nil || !slices.Contains([]string{"", p.db.Name, p.db.DBName}, database) {
 		p.refuse("a variable with a type from %s, which is no permanent table of its database", name)
 		return &catalog.Table{}

@@ -88,6 +88,7 @@ func RowKey(t *catalog.Table) []int {
 const maxDepth = 200
 
 type parser struct {
+	// db is nil if only the control flow matters. The parameters and all types are then unknown.
 	db       *catalog.Database
 	table    *catalog.Table // of a trigger
 	charsets catalog.CodeCharsets
@@ -462,6 +463,9 @@ func (p *parser) variables(t parse.Cursor) (d Declaration) {
 }
 
 func (p *parser) dataType(t parse.Cursor) *catalog.Type {
+	if p.db == nil {
+		return &catalog.Type{}
+	}
 	if t.Accept("TYPE", "OF") {
 		return p.anchoredType(t)
 	}
@@ -586,11 +590,18 @@ func (p *parser) target(t parse.Lexeme) Target {
 	if t.Variable != "" {
 		return Target{User: t.Variable}
 	}
-	v := p.variable("", t.Name)
-	if v == nil {
-		p.refuse("an assignment to %.40q", t.Text(p.src))
+	return Target{Variable: p.assignable(p.variable("", t.Name), t.Name)}
+}
+
+// assignable returns v, the result of looking up the target of an assignment, unless it is nil.
+func (p *parser) assignable(v *Variable, name string) *Variable {
+	if v == nil && p.db == nil { // the server has accepted it, so it is a parameter
+		return &Variable{Name: name, Type: &catalog.Type{}}
 	}
-	return Target{Variable: v}
+	if v == nil {
+		p.refuse("an assignment to %.40q", name)
+	}
+	return v
 }
 
 // set parses SET. In stored code, each assignment is a statement of its own.

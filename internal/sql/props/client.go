@@ -6,6 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
 )
 
 // A server takes a pooled connection for the client. This file finds the views, defaults and stored
@@ -19,10 +20,24 @@ type GatewayOnly struct {
 	Fix       string
 }
 
-// ClientFunction returns the name of the first function in code that describes the client's
-// connection or account, such as "USER". It returns "" if there is none.
-func ClientFunction(code parse.Cursor) string {
-	return firstCall(code, ClientUser|Account|ConnectionID)
+// describesClient has the traits of the functions that describe the client's connection or account.
+const describesClient = ClientUser | Account | ConnectionID
+
+// ClientFunction returns the name of a function in the body of stored code that may describe the
+// client's connection, account or previous statement, such as "USER". It returns "" if there is
+// none.
+func ClientFunction(body []byte, mode parse.Mode) string {
+	code := parse.Lexemes(body, mode)
+	if name := firstCall(code, describesClient); name != "" || program.NamedCounts(code) == 0 {
+		return name
+	}
+	switch read, _ := program.InheritedCounts(body, mode); {
+	case read&program.RowCount != 0:
+		return "ROW_COUNT"
+	case read&program.FoundRows != 0:
+		return "FOUND_ROWS"
+	}
+	return ""
 }
 
 // firstCall returns the first function without arguments that has one of the traits, or "".
@@ -54,8 +69,8 @@ func (f *finder) needGateway(construct, fix string) {
 }
 
 // checkCode examines a routine, a trigger or a compound statement that assigns the settings.
-func (f *finder) checkCode(code parse.Cursor, settings []string) {
-	if name := ClientFunction(code); name != "" {
+func (f *finder) checkCode(code source, settings []string) {
+	if name := ClientFunction(code.text, code.mode); name != "" {
 		f.needGateway(name+"() in stored code that a server runs", "create that code again through a gateway")
 	}
 	// The gateway cannot read these back, because they change by themselves. A literal does not
@@ -64,6 +79,18 @@ func (f *finder) checkCode(code parse.Cursor, settings []string) {
 		if slices.Contains(settings, name) && !f.scansLiterals {
 			f.needGateway("SET "+name+" in stored code that a server runs", "remove that assignment")
 		}
+	}
+}
+
+// checkFoundRows examines the procedure or compound statement that the client has called. If any
+// code has SQL_CALC_FOUND_ROWS, the session takes FOUND_ROWS() from the connection afterward. That
+// is the client's count only if a query has run.
+func (f *finder) checkFoundRows() {
+	if f.called == nil || !f.effects.CalcsFoundRows {
+		return
+	}
+	if _, kept := program.InheritedCounts(f.called.text, f.called.mode); kept&program.FoundRows != 0 {
+		f.needGateway("SQL_CALC_FOUND_ROWS in stored code that may end without a query", "end it with a SELECT")
 	}
 }
 
@@ -115,7 +142,7 @@ func (f *finder) misledValue(db *catalog.Database, code parse.Cursor) string {
 // clientValue names the first part of a column's definition that depends on the client's
 // connection, or returns "".
 func clientValue(code parse.Cursor) string {
-	if name := ClientFunction(code); name != "" {
+	if name := firstCall(code, describesClient); name != "" {
 		return name + "()"
 	}
 	// MariaDB may keep the variable of the connection that has opened the table.
@@ -128,7 +155,7 @@ func clientValue(code parse.Cursor) string {
 // misledCall returns the first function in a view or default of db for which a server would have
 // another value than the session, or "".
 func (f *finder) misledCall(db *catalog.Database, code parse.Cursor) string {
-	mask := ClientUser | Account | ConnectionID
+	mask := describesClient
 	// A server connection selects the database of the statement's tables. Stored code selects its
 	// own, as on one server.
 	if f.depth == 0 && f.env.Database != db.Name {

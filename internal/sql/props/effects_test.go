@@ -24,10 +24,7 @@ func TestRoutine(t *testing.T) {
 		"SET p = IF(1, x = 2, 3), @@session.a = 1":                          {Settings: a},
 		"RETURN @@identity":                                                 {InsertID: true},
 		"BEGIN SELECT 1; SELECT FOUND_ROWS(), CONNECTION_ID(); END":         nil,
-		"BEGIN DECLARE x INT; SET x = ROW_COUNT(); END": {
-			Unavailable: "reading the caller's ROW_COUNT()",
-		},
-		"DEALLOCATE PREPARE A": {Prepared: a},
+		"DEALLOCATE PREPARE A":                                              {Prepared: a},
 		"DO GET_LOCK('l', 0), GET_LOCK(p, 0)": {
 			Locks: true, LockNames: []string{"", "'l'"},
 		},

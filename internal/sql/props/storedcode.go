@@ -18,6 +18,8 @@ type finder struct {
 	scansLiterals bool
 
 	gatewayOnly GatewayOnly
+	// called is the procedure of the client's CALL, or its compound statement. It may be nil.
+	called *source
 
 	effects  Effects
 	primary  bool // see needsPrimary
@@ -62,10 +64,21 @@ func (v *visited) add(key any) bool {
 	return true
 }
 
+// source is the text of stored code, with the sql_mode under which it was created.
+type source struct {
+	text []byte
+	mode parse.Mode
+}
+
+func sourceOf(text, sqlMode string, session parse.Mode) source {
+	mode := parse.Mode{MariaDB: session.MariaDB, Version: session.Version}
+	return source{[]byte(text), mode.WithSQLMode(sqlMode)}
+}
+
 // tokensOf splits stored code under the sql_mode with which it was created.
 func tokensOf(text, sqlMode string, session parse.Mode) parse.Cursor {
-	mode := parse.Mode{MariaDB: session.MariaDB, Version: session.Version}
-	return parse.Lexemes([]byte(text), mode.WithSQLMode(sqlMode))
+	code := sourceOf(text, sqlMode, session)
+	return parse.Lexemes(code.text, code.mode)
 }
 
 // result returns the effects, or nil if there are none.
@@ -77,6 +90,7 @@ func (f *finder) result() *Effects {
 			f.addBody(f.literals[i].database, f.literals[i].text, "", nil)
 		}
 	}
+	f.checkFoundRows()
 	readsState := f.effects.InsertID || len(f.effects.Variables) > 0 || f.effects.ReadsAll
 	readsState = readsState || f.effects.ReachesHidden || len(f.effects.Prepared) > 0
 	needsAttention := f.effects.Unavailable != "" || len(f.effects.DDL) > 0
@@ -145,6 +159,9 @@ func (f *finder) addRoutine(db *catalog.Database, r *catalog.Routine) {
 		if f.crossings > 0 {
 			f.foreign.Routines = append(f.foreign.Routines, RoutineOf{Database: db.Name, Def: r, From: f.origin})
 		}
+		if f.depth == 0 && r.Kind == catalog.Procedure {
+			f.called = new(sourceOf(r.Body, r.SQLMode, f.mode))
+		}
 		f.addBody(db, r.Body, r.SQLMode, r.Params)
 	}
 }
@@ -155,7 +172,8 @@ func (f *finder) addStatement(db *catalog.Database, sql []byte, write, compound 
 	if compound {
 		f.depth++
 		defer func() { f.depth-- }()
-		f.addSettings(code, nil)
+		f.called = &source{sql, f.mode}
+		f.checkCode(*f.called, f.addSettings(code, nil))
 	}
 	f.scan(db, code, write, compound)
 
@@ -193,25 +211,22 @@ func (f *finder) addBody(db *catalog.Database, text, sqlMode string, params []ca
 	}
 	writes := hasWriteStatement(code)
 	f.writes = f.writes || writes
-	if f.depth == 0 { // in nested code, the previous statement is the caller's and ran on the server
-		f.effects.Unavailable = cmp.Or(f.effects.Unavailable, readsCallerCount(code))
-	}
 	// The scan does not match tables with statements. One write makes all of them targets.
 	f.depth++
 	f.scan(db, code, writes, true)
 	f.depth--
-	f.addSettings(code, params)
+	f.checkCode(sourceOf(text, sqlMode, f.mode), f.addSettings(code, params))
 }
 
-// addSettings adds the system variables that stored code assigns and what its dynamic SQL may do,
-// and calls checkCode.
-func (f *finder) addSettings(code parse.Cursor, params []catalog.Param) {
+// addSettings adds the system variables that stored code assigns, which it also returns, and what
+// its dynamic SQL may do.
+func (f *finder) addSettings(code parse.Cursor, params []catalog.Param) []string {
 	if f.mode.MariaDB && dynamicSQLMayAddColumn(code, params, f.mode) {
 		f.effects.MayAddColumn = true
 	}
 	settings := assignedSettings(code, params)
 	f.effects.Settings = append(f.effects.Settings, settings...)
-	f.checkCode(code, settings)
+	return settings
 }
 
 // scan adds the variables that code uses, and follows the tables and routines that it names. stored
@@ -360,30 +375,6 @@ func UsesXA(sql []byte, mode parse.Mode) bool {
 
 func endsXA(code parse.Cursor, i int) bool {
 	return code[i].Word == "XA" && slices.Contains([]string{"PREPARE", "COMMIT", "ROLLBACK"}, code.At(i+1).Word)
-}
-
-// readsCallerCount describes a call of ROW_COUNT() or FOUND_ROWS() in the first statement of a
-// body, which refers to the client's previous statement. It returns "" if there is none.
-func readsCallerCount(code parse.Cursor) string {
-	inDeclaration := false // declarations do not count as statements
-	for i, x := range code {
-		switch x.Word {
-		case "HANDLER": // its code runs after a statement of the body
-			return ""
-		case "DECLARE":
-			inDeclaration = true
-		case ";":
-			if !inDeclaration {
-				return ""
-			}
-			inDeclaration = false
-		case "ROW_COUNT", "FOUND_ROWS":
-			if code.At(i+1).Word == "(" {
-				return "reading the caller's " + x.Word + "()"
-			}
-		}
-	}
-	return ""
 }
 
 func isWrite(x parse.Lexeme) bool {

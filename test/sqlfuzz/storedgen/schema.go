@@ -169,6 +169,7 @@ func NewSchema(r *rand.Rand, isMariaDB bool) *Schema {
 func (s *Schema) addTable(d dice, name, placement string) {
 	t := table{name: name, columns: []value{{"id", intType()}, {"k", intType()}, {"u", intType()}}}
 	parts := []string{"id INT PRIMARY KEY", "k INT NOT NULL DEFAULT 1", "u INT" + d.oneOf("", " UNIQUE")}
+	hasNullWithDefault := false
 	for i := range 3 {
 		c := value{fmt.Sprint("c", i), pick(d, s.types)}
 		attributes := " NULL"
@@ -177,6 +178,7 @@ func (s *Schema) addTable(d dice, name, placement string) {
 		}
 		isLong := c.sql == "BLOB" || c.sql == "JSON" || strings.HasPrefix(c.sql, "TEXT")
 		if !isLong && d.chance(50) {
+			hasNullWithDefault = hasNullWithDefault || attributes == " NULL"
 			attributes += " DEFAULT " + pick(d, c.fit)
 		}
 		if attributes == " NOT NULL" {
@@ -184,7 +186,8 @@ func (s *Schema) addTable(d dice, name, placement string) {
 		}
 		t.columns, parts = append(t.columns, c), append(parts, c.name+" "+c.sql+attributes)
 	}
-	if d.chance(25) {
+	// MySQL sets the time when NULL replaces NULL in a column that has a default.
+	if d.chance(25) && (s.IsMariaDB || !hasNullWithDefault) {
 		parts = append(parts, "changed TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP")
 	}
 	if d.chance(25) {

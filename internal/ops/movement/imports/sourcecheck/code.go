@@ -22,7 +22,7 @@ func (c *check) checkClientFunctions(ctx context.Context) error {
 		err := c.conn.EachRow(ctx, query, func(row []string) {
 			database, name, body := row[0], row[1], []byte(row[2])
 			mode := parse.Mode{MariaDB: c.flavor.IsMariaDB()}.WithSQLMode(row[3])
-			function := props.ClientFunction(parse.Lexemes(body, mode))
+			function := props.ClientFunction(body, mode)
 			isWriteBlock := strings.HasPrefix(name, reserved.WriteBlockPrefix)
 			if function == "" || isWriteBlock || slices.Contains(c.result.NeedGateways, database) {
 				return
