@@ -20,6 +20,8 @@ import (
 type State interface {
 	// Push copies the state in e to c. It returns the SET statement that it ran, or "".
 	Push(ctx context.Context, c *pool.Conn, e *props.Effects) (string, error)
+	// PushFoundRows gives c the session's FOUND_ROWS(), until the next query on c.
+	PushFoundRows(ctx context.Context, c *pool.Conn) error
 	// Pull reads back the state that e may have changed.
 	Pull(ctx context.Context, c *pool.Conn, e *props.Effects) error
 }
@@ -110,6 +112,16 @@ func (b *Backend) pushState(c *pool.Conn, p *plan.Plan, send client.Interceptor)
 	// Queries on several shards push concurrently, and share the session's variables.
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
+	if err := b.pushVariables(c, e, send); err != nil || !e.NeedsFoundRows {
+		return err
+	}
+	if err := b.State.PushFoundRows(b.ctx, c); err != nil {
+		return &ConnLostError{Err: err}
+	}
+	return nil
+}
+
+func (b *Backend) pushVariables(c *pool.Conn, e *props.Effects, send client.Interceptor) error {
 	if send != nil {
 		c.Intercept(send)
 		defer c.Intercept(nil)

@@ -204,6 +204,10 @@ func (s *Session) pullFoundRows(c *pool.Conn) {
 
 // Read runs a query with the user's permissions and sends its rows to sink.
 func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) error {
+	// The query evaluates one expression. The statement's others must see the same counts.
+	defer func(rows int64, found uint64) {
+		s.last.rowCount, s.last.foundRows = rows, found
+	}(s.last.rowCount, s.last.foundRows)
 	q, err := s.compile(snap, sql)
 	if err == nil {
 		// A restart of SET or DO would evaluate their earlier expressions twice.

@@ -40,6 +40,14 @@ type environment struct {
 // bind returns a statement with the values of its variables. If locksReads is true, its subqueries
 // take shared locks.
 func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte, error) {
+	if r.hasLostRowCount && program.NamedCounts(parse.Lexemes(s.Text, r.back.Mode))&program.RowCount != 0 {
+		return nil, refuseLostRowCount()
+	}
+	if !r.mariaDB {
+		if err := r.checkComputedTimes(s, env); err != nil {
+			return nil, err
+		}
+	}
 	var edits parse.Edits
 	var changed []parse.Span
 	hasOneCollation := !s.MixesCollations && sharesCollation(s.Refs)

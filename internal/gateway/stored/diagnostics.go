@@ -58,7 +58,7 @@ func (f *frame) recordConditions(earlier []backend.Warning, err error) Last {
 	last := f.session.Last()
 	if err != nil {
 		f.addFailure(conditionOfError(err))
-		last.RowCount = -1
+		last.RowCount, f.hasLostRowCount = -1, false
 	}
 	hasRaised := len(f.raised) > 0
 	continuesRaising := f.change == continues && f.hasJustRaised
@@ -220,6 +220,10 @@ func (f *frame) getDiagnostics(x *program.GetDiagnostics) (jump, error) {
 // diagnostics returns the items that x can read, by name.
 func (f *frame) diagnostics(x *program.GetDiagnostics, area Last) (map[string]datum, error) {
 	if x.Number == nil {
+		isRowCount := func(item program.DiagnosticsItem) bool { return item.Name == "ROW_COUNT" }
+		if f.hasLostRowCount && !x.Stacked && slices.ContainsFunc(x.Items, isRowCount) {
+			return nil, refuseLostRowCount()
+		}
 		count := int64(len(area.Warnings))
 		return map[string]datum{"NUMBER": intDatum(count), "ROW_COUNT": intDatum(area.RowCount)}, nil
 	}

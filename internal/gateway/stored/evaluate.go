@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -34,6 +35,17 @@ func (r *Runner) keepCounts() (restore func()) {
 		last.RowCount, last.FoundRows = before.RowCount, before.FoundRows
 		r.session.SetLast(last)
 	}
+}
+
+// noteFunctions must follow the evaluation of an expression. If a function in it has run
+// a statement, a server's ROW_COUNT() now describes that one. The query that has evaluated the
+// expression has overwritten the count, so the gateway cannot learn it.
+func (r *Runner) noteFunctions(expression *program.SQL) {
+	r.hasLostRowCount = r.hasLostRowCount || r.callsFunction(expression.Tree, props.Env.MayChangeRowCount)
+}
+
+func refuseLostRowCount() error {
+	return refuse("reading ROW_COUNT after an expression with a stored function that runs statements")
 }
 
 // setFoundRows makes FOUND_ROWS() describe a query that the gateway has read.
@@ -177,6 +189,7 @@ func (r *Runner) asAssigned(e parse.Expr, d datum, to *catalog.Type) datum {
 func (r *Runner) readRow(query *program.SQL, env environment, to []*catalog.Type, ignores bool) ([]datum, error) {
 	defer r.asExpression()()
 	defer r.keepCounts()()
+	defer r.noteFunctions(query)
 	sql, err := r.bind(query, env, r.locksReads)
 	if err != nil {
 		return nil, err
@@ -232,6 +245,7 @@ func (f *frame) isTrue(s *program.SQL) (bool, error) {
 func (f *frame) holds(s *program.SQL, env environment, pieces ...any) (bool, error) {
 	defer f.asExpression()()
 	defer f.keepCounts()()
+	defer f.noteFunctions(s)
 	query, err := f.derive(s, append(pieces, f.ownLimit())...)
 	if err != nil {
 		return false, err

@@ -276,11 +276,15 @@ func (f *frame) simple(stmt program.Stmt) error {
 		}
 		f.closeCursor(x.Cursor)
 	case *program.SelectInto:
+		defer func() { f.hasLostRowCount = false }()
 		f.change = changeOf(x.Query.Tree)
 		return f.asOneStatement(x.Query, func() error { return f.selectInto(x) })
 	case *program.Signal:
 		return f.signal(x)
 	case *program.Plain:
+		if _, isCall := x.Tree.(*parse.CallStmt); !isCall { // a procedure may run no statement
+			defer func() { f.hasLostRowCount = false }()
+		}
 		f.change = changeOf(x.Tree)
 		return f.plain(x.SQL)
 	}

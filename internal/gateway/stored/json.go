@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -71,8 +72,8 @@ func (r *Runner) hasJSONCheck(db *catalog.Database, column *program.Variable) (b
 // A document shows a BIT or a binary string in Base64, together with the number of its type. Every
 // constant has the type VARBINARY, so the result is a string with the text that the document shows.
 func (r *Runner) asJSONElement(d datum, s *program.SQL, at parse.Span) (datum, error) {
-	if !r.mariaDB && isLongTime(d) && becomesElement(s.Tree, at) {
-		return d, refuse("a TIME of 32 hours or more in a JSON document, which MySQL would change,")
+	if !r.mariaDB && isLongTime(d) && becomesJSON(s.Tree, at) {
+		return d, refuseLongTime()
 	}
 	if d.isNull() || !r.needsTypeInJSON(d.typ, s.Tree, at) {
 		return d, nil
@@ -142,15 +143,64 @@ func (r *Runner) needsTypeInJSON(t *catalog.Type, tree parse.Statement, at parse
 	return becomesElement(tree, at)
 }
 
-// isLongTime reports whether d is a TIME with more hours than a JSON document of MySQL can keep. A
-// document has five bits for them, and the excess becomes days of only 24 hours.
+// maxHoursInJSON is the most that a TIME keeps in a JSON document of MySQL. The document has five
+// bits for the hours, and the excess becomes days of only 24 hours.
+const maxHoursInJSON = 31
+
+func refuseLongTime() error {
+	return refuse("a TIME of 32 hours or more in a JSON document, which MySQL would change")
+}
+
+// checkComputedTimes refuses a statement that computes such a TIME from variables, and puts it into
+// a document. Each such expression costs a query.
+func (r *Runner) checkComputedTimes(s *program.SQL, env environment) (err error) {
+	needsRowOrCode := func(n parse.Node) bool {
+		ref, isName := n.(*parse.ColumnRef)
+		_, isSubquery := n.(*parse.Subquery)
+		return isSubquery || r.isStoredCall(n) || isName && variableAt(s, ref) == nil
+	}
+	parse.Walk(s.Tree, func(n parse.Node) bool {
+		isElement := props.MayComputeLongTime(n) && becomesJSON(s.Tree, n.Range())
+		if err == nil && isElement && !contains(n, needsRowOrCode) {
+			err = r.checkHours(s, n.Range(), env)
+		}
+		return err == nil
+	})
+	return err
+}
+
+func (r *Runner) checkHours(s *program.SQL, at parse.Span, env environment) error {
+	query, err := r.derive(s, "SELECT HOUR(", at, fmt.Sprint(") > ", maxHoursInJSON))
+	if err != nil {
+		return err
+	}
+	const sideEffects = props.SetsUserVars | props.SetsLastInsertID | props.UsesLocks
+	if props.UsesOf(query.Tree, r.back.Mode)&sideEffects != 0 {
+		return refuse("a TIME with side effects in a JSON document")
+	}
+	// The statement itself raises the warnings of the expression.
+	defer func(n int) { r.raised = r.raised[:min(n, len(r.raised))] }(len(r.raised))
+	isLong, err := r.readRow(query, env, []*catalog.Type{nil}, true)
+	if err == nil && string(isLong[0].data) == "1" {
+		return refuseLongTime()
+	}
+	return err
+}
+
 func isLongTime(d datum) bool {
 	if d.isNull() || d.typ == nil || d.typ.Kind != value.KindTime {
 		return false
 	}
 	digits, _, _ := bytes.Cut(bytes.TrimPrefix(d.data, []byte("-")), []byte(":"))
 	hours, err := strconv.Atoi(string(digits))
-	return err != nil || hours >= 32
+	return err != nil || hours > maxHoursInJSON
+}
+
+// becomesJSON is like becomesElement, but also accepts a whole document.
+func becomesJSON(tree parse.Statement, at parse.Span) bool {
+	choice, _ := outermostChoice(tree, at)
+	call, isArgument := parentOf(tree, choice).(*parse.FuncCall)
+	return isArgument && call.CastType == "JSON" || becomesElement(tree, at)
 }
 
 // becomesElement reports whether the expression at a place may become a part of a JSON document.

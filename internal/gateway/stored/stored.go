@@ -158,6 +158,8 @@ type Runner struct {
 	env plan.Env
 	// hasSignaled is true once code has raised an error itself, which no repetition would change.
 	hasSignaled bool
+	// hasLostRowCount is true while a server's ROW_COUNT() may be that of a statement in a function.
+	hasLostRowCount bool
 	// lastingWrites counts the steps that no rollback undoes, and that must not be repeated.
 	lastingWrites int
 	// hasSkippedHandler is true once an error has ended a procedure in spite of its handler.
@@ -232,6 +234,7 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 		if r.depth == 0 {
 			r.programs, r.definers, r.writes, r.jsonColumns = nil, nil, nil, nil
 			r.collations, r.signals, r.failed = nil, nil, nil
+			r.hasLostRowCount = false
 		}
 	}()
 	restoreLimit, err := r.vars.KeepConditions()
@@ -345,6 +348,11 @@ func (r *Runner) AsOneStatement(tree parse.Statement, run func() error) error {
 // callsWriter reports whether a statement may call a stored function that writes, also through a
 // view.
 func (r *Runner) callsWriter(tree parse.Statement) bool {
+	return r.callsFunction(tree, props.Env.MayCallWriter)
+}
+
+// callsFunction returns the answer of matches for a statement that may call a stored function.
+func (r *Runner) callsFunction(tree parse.Statement, matches func(props.Env, parse.Node) bool) bool {
 	mayRunCode := func(n parse.Node) bool {
 		_, isTable := n.(*parse.TableRef)
 		return isTable || r.isStoredCall(n)
@@ -357,7 +365,7 @@ func (r *Runner) callsWriter(tree parse.Statement) bool {
 	if err != nil { // the statement meets that error again
 		return true
 	}
-	return props.Env{Catalog: schemas, Database: database, Mode: r.back.Mode}.MayCallWriter(tree)
+	return matches(props.Env{Catalog: schemas, Database: database, Mode: r.back.Mode}, tree)
 }
 
 // atomically makes run one statement: it has one time, and leaves no rows changed if it fails.

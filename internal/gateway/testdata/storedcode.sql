@@ -1140,6 +1140,8 @@ SELECT IS_FREE_LOCK('ka1'), IS_FREE_LOCK('ka4'), RELEASE_ALL_LOCKS()
 @section counts of the caller
 CREATE TABLE ic (id int PRIMARY KEY, n int) /*!999999 SHARD BY (id) */
 CREATE TABLE ic_seen (id int, step int, n int, PRIMARY KEY (id, step)) /*!999999 SHARD BY (id) */
+CREATE TABLE ic_plain (n int PRIMARY KEY)
+INSERT INTO ic_plain VALUES (1)
 INSERT INTO ic VALUES (1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (6, 0), (7, 0)
 CREATE PROCEDURE ic_maybe(who int, counts int) BEGIN DECLARE c int;
   IF counts THEN SELECT SQL_CALC_FOUND_ROWS id INTO c FROM ic WHERE id = who; END IF; END
@@ -1162,9 +1164,45 @@ CALL ic_first()
 CREATE FUNCTION ic_last() RETURNS int READS SQL DATA RETURN ROW_COUNT()
 UPDATE ic SET n = n + 1
 SELECT ic_last()
+UPDATE ic SET n = n + 1
+SET @a = ic_last(), @b = ic_last(), @c = ROW_COUNT()
+SELECT @a, @b, @c
+CREATE VIEW ic_count AS SELECT ROW_COUNT() AS n
+@refused SELECT * FROM ic_count
+DROP VIEW ic_count
+CREATE VIEW ic_size AS SELECT FOUND_ROWS() AS n
+SELECT a.id FROM ic a, ic b, ic c ORDER BY 1 LIMIT 256, 1
+SELECT n + 0 FROM ic_size
+DROP VIEW ic_size
+CREATE PROCEDURE ic_handled(who int) BEGIN DECLARE CONTINUE HANDLER FOR SQLSTATE '01000' INSERT INTO ic_seen VALUES (who, 5, FOUND_ROWS());
+  SIGNAL SQLSTATE '01000'; END
+SELECT a.id FROM ic a, ic b ORDER BY 1 LIMIT 15, 1
+CALL ic_handled(4)
+SELECT id FROM ic WHERE id < 0
+CALL ic_handled(1)
+@mariadb CREATE PROCEDURE ic_each() BEGIN FOR r IN (SELECT 1 + 1 AS m) DO UPDATE ic_plain SET n = r.m; SET @c = ROW_COUNT(); END FOR; END
+@mariadb CALL ic_each()
+@mariadb SELECT @c
+SET @a = NULL, @b = NULL, @c = NULL
 CREATE TRIGGER ic_added AFTER INSERT ON ic FOR EACH ROW INSERT INTO ic_seen VALUES (NEW.id, 4, ROW_COUNT())
 UPDATE ic SET n = n + 1
 INSERT INTO ic VALUES (8, 0)
+
+@section ROW_COUNT after a function
+CREATE TABLE rf (id int PRIMARY KEY, n int) /*!999999 SHARD BY (id) */
+INSERT INTO rf VALUES (1, 0), (4, 0), (6, 0)
+CREATE FUNCTION rf_first() RETURNS int READS SQL DATA BEGIN DECLARE v int; SELECT n INTO v FROM rf WHERE id = 1; RETURN v; END
+CREATE FUNCTION rf_outer() RETURNS int READS SQL DATA RETURN rf_first()
+CREATE FUNCTION rf_size() RETURNS int READS SQL DATA BEGIN DECLARE v int; SET v = (SELECT COUNT(*) FROM rf); RETURN v; END
+CREATE PROCEDURE rf_known() BEGIN DECLARE v int; UPDATE rf SET n = n + 1; SET v = rf_size(); SELECT ROW_COUNT();
+  SET v = rf_first(); UPDATE rf SET n = n + v; SELECT ROW_COUNT();
+  UPDATE rf SET n = n + 1; SET v = ROW_COUNT() + rf_first(); SELECT v; END
+CALL rf_known()
+CREATE PROCEDURE rf_assigned() BEGIN DECLARE v int; DELETE FROM rf WHERE n < 0; SET v = rf_outer(); SELECT ROW_COUNT(); END
+@refused CALL rf_assigned()
+CREATE PROCEDURE rf_tested() BEGIN DECLARE v int; DELETE FROM rf WHERE n < 0; IF rf_first() THEN GET DIAGNOSTICS v = ROW_COUNT; END IF; END
+@refused CALL rf_tested()
+CALL rf_known()
 
 @section one time beside a named lock
 SET @a = NOW(6), @b = IF(GET_LOCK('one time', 0), NOW(6), 0), @c = IF(RELEASE_LOCK('one time'), NOW(6), 0)
@@ -1182,3 +1220,10 @@ INSERT INTO lt VALUES (1, '31:59:59'), (4, '-31:59:59'), (5, NULL)
 @mysql @refused INSERT INTO lt_log SELECT * FROM (SELECT id + 200, JSON_ARRAY(spent) FROM lt) AS d
 @mysql @refused INSERT INTO lt_log VALUES (1, (SELECT JSON_ARRAY(spent) FROM lt WHERE id = 4))
 INSERT INTO lt_log SELECT id + 200, JSON_ARRAY(CAST(spent AS CHAR)) FROM lt
+INSERT INTO lt_log (id) SELECT id + 300 FROM lt WHERE JSON_LENGTH(JSON_ARRAY(spent))
+@mysql @refused INSERT INTO lt_log SELECT id + 400, CAST(spent AS JSON) FROM lt
+@mysql @refused INSERT INTO lt_log SELECT id + 400, JSON_ARRAY(SEC_TO_TIME(id * 100000)) FROM lt
+CREATE PROCEDURE lt_since(who int, since datetime) BEGIN SET who = who + (SELECT COUNT(*) FROM lt);
+  INSERT INTO lt_log VALUES (who, JSON_OBJECT('t', TIMEDIFF('2024-01-05 00:00:00', since))); END
+CALL lt_since(500, '2024-01-04 00:00:00')
+@mysql @refused CALL lt_since(600, '2024-01-01 00:00:00')

@@ -31,6 +31,28 @@ func (v *Variables) Push(ctx context.Context, c *pool.Conn, e *props.Effects) (s
 	return sql, err
 }
 
+// PushFoundRows implements backend.State.
+func (v *Variables) PushFoundRows(ctx context.Context, c *pool.Conn) error {
+	_, _, err := backend.QueryAll(ctx, c, queryThatFinds(v.session.Values().FoundRows), 1)
+	return err
+}
+
+// queryThatFinds returns a query after which FOUND_ROWS() is n, since no statement can assign that
+// value. The query skips all but the last of n rows, which is less work than the client's own query
+// has had in counting them.
+func queryThatFinds(n uint64) string {
+	if n == 0 {
+		return "SELECT 1 FROM DUAL WHERE FALSE LIMIT 1"
+	}
+	const rowsPerTable = 16
+	table := "(SELECT 1" + strings.Repeat(" UNION ALL SELECT 1", rowsPerTable-1) + ")"
+	from := table + " t"
+	for skipped := (n - 1) / rowsPerTable; skipped > 0; skipped /= rowsPerTable {
+		from += fmt.Sprint(", ", table, " t", skipped)
+	}
+	return fmt.Sprint("SELECT 1 FROM ", from, " LIMIT 1 OFFSET ", n-1)
+}
+
 // StateSQL returns the SET statement that copies the state in e to a connection, or "" if there is
 // none to copy. e may be nil.
 func (v *Variables) StateSQL(e *props.Effects) string {

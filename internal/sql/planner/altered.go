@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -128,24 +129,39 @@ func (p *assignmentPlanner) mayBeAltered(e parse.Expr) (found bool) {
 // timeInDocument describes what putsTimeIntoDocument finds, for an error.
 const timeInDocument = "a JSON document with a TIME without CAST"
 
-// putsTimeIntoDocument reports whether n is a call that makes a TIME column a part of a JSON
-// document. MySQL changes the hours of a long TIME each time that it copies such a document.
+// putsTimeIntoDocument reports whether n is a call that makes a TIME a part of a JSON document.
+// MySQL changes the hours of a long TIME each time that it copies such a document.
 func putsTimeIntoDocument(u *semantics.Unit, n parse.Node) bool {
-	isTime := func(c *semantics.Column) bool { return hasKind(c, value.KindTime) }
 	call, isCall := n.(*parse.FuncCall)
-	return isCall && strings.HasPrefix(call.Name, "JSON_") &&
-		slices.ContainsFunc(call.Args, func(arg parse.Expr) bool { return mayReturn(u, arg, isTime) })
+	if !isCall || !strings.HasPrefix(call.Name, "JSON_") && call.CastType != "JSON" {
+		return false
+	}
+	return slices.ContainsFunc(call.Args, func(arg parse.Expr) bool { return mayBeLongTime(u, arg) })
+}
+
+func mayBeLongTime(u *semantics.Unit, e parse.Expr) bool {
+	u, e = resultOf(u, e)
+	return hasKind(u.ColumnOf(e), value.KindTime) || props.MayComputeLongTime(e) ||
+		slices.ContainsFunc(returnedOperands(e), func(result parse.Expr) bool { return mayBeLongTime(u, result) })
 }
 
 // checkDocuments refuses an INSERT whose gathered rows may have such a document.
 func (ins *insertPlanner) checkDocuments(source parse.Node) error {
 	found := false
 	ins.Walk(source, func(u *semantics.Unit, n parse.Node) bool {
-		found = found || putsTimeIntoDocument(u, n)
+		// Only a select list can pass a document on to the rows.
+		if block, isBlock := n.(*parse.SelectStmt); isBlock {
+			found = found || slices.ContainsFunc(block.Items, func(item parse.SelectItem) bool {
+				return item.Expr != nil && dependsOn(u, item.Expr, putsTimeIntoDocument)
+			})
+		}
 		return !found
 	})
+	if e, isValue := source.(parse.Expr); isValue {
+		found = found || dependsOn(ins.Unit, e, putsTimeIntoDocument)
+	}
 	if found && !ins.b.env.Mode.MariaDB {
-		return errcode.New(errcode.Unsupported, "across shards, "+timeInDocument, "use CAST(column AS CHAR)")
+		return errcode.New(errcode.Unsupported, "across shards, "+timeInDocument, "use CAST(value AS CHAR)")
 	}
 	return nil
 }

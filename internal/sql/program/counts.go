@@ -2,6 +2,7 @@ package program
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -22,43 +23,91 @@ const (
 )
 
 // InheritedCounts returns the counts of the caller that the body of a routine, trigger or event may
-// read, and those that it may leave unchanged when it ends. It needs no catalog. If it cannot parse
-// the body, it assumes that no statement replaces a count.
+// read, and those that it may leave unchanged when it ends. It needs no catalog. The sets can be
+// too large, especially for a body that gateways cannot parse.
 func InheritedCounts(body []byte, mode parse.Mode) (read, kept Counts) {
-	p := &parser{src: body, out: &Program{Mode: mode}}
-	outline, err := p.parse()
+	outline, err := outlineOf(body, mode)
 	if err != nil {
-		return NamedCounts(parse.Lexemes(body, mode)), allCounts
+		return readWithoutWrite(parse.Lexemes(body, mode)), allCounts
 	}
 	flow := countFlow{mode: mode, atLeave: map[Stmt]Counts{}}
 	kept = flow.after(outline.Body, allCounts)
 	return flow.read, kept
 }
 
+// MayChangeRowCount reports whether a body may run anything but declarations, control flow, cursors
+// and the assignments of its declared variables. It ignores the code that the body calls.
+func MayChangeRowCount(body []byte, mode parse.Mode) bool {
+	outline, err := outlineOf(body, mode)
+	return err != nil || outline.runsStatements
+}
+
+// outlineOf parses a body without its parameters and without a catalog.
+func outlineOf(body []byte, mode parse.Mode) (*Program, error) {
+	p := &parser{src: body, out: &Program{Mode: mode}}
+	return p.parse()
+}
+
 // NamedCounts returns the counts that code may read anywhere. It is much cheaper than
 // InheritedCounts.
 func NamedCounts(code parse.Cursor) (named Counts) {
-	for i, token := range code {
-		isCall := code.At(i+1).Word == "("
-		switch {
-		case token.Word == "ROW_COUNT" && isCall:
-			named |= RowCount
-		case token.Word == "FOUND_ROWS" && isCall:
-			named |= FoundRows
-		case token.Word == "ROW_COUNT" && code.At(i-1).Word == "=":
-			if code[:i].Has("DIAGNOSTICS") { // otherwise it is a column or a variable
-				named |= RowCount
-			}
-		}
+	for i := range code {
+		named |= countAt(code, i)
 	}
 	return named
 }
 
+// countAt returns the count that token i reads, or 0.
+func countAt(code parse.Cursor, i int) Counts {
+	name := code[i].Name // MariaDB also finds these functions by a quoted name
+	isCall := code.At(i+1).Word == "("
+	switch {
+	case strings.EqualFold(name, "ROW_COUNT") && isCall:
+		return RowCount
+	case strings.EqualFold(name, "FOUND_ROWS") && isCall:
+		return FoundRows
+	case code[i].Word == "ROW_COUNT" && code.At(i-1).Word == "=":
+		if code[:i].Has("DIAGNOSTICS") { // otherwise it is a column or a variable
+			return RowCount
+		}
+	}
+	return 0
+}
+
+// readWithoutWrite is like NamedCounts, but omits a RowCount that is read only directly after
+// a write, with no control flow between the two.
+func readWithoutWrite(code parse.Cursor) (read Counts) {
+	followsWrite := false
+	start := 0 // of the current statement
+	for i, token := range code {
+		switch token.Word {
+		case ";":
+			followsWrite, start = isWrite(code[start:i]), i+1
+		case "END", "ELSE", "ELSEIF", "ELSIF", "WHEN", "EXCEPTION", "<<": // another path can arrive here
+			followsWrite = false
+		}
+		if count := countAt(code, i); count != RowCount || !followsWrite {
+			read |= count
+		}
+	}
+	return read
+}
+
+// isWrite reports whether the tokens between two semicolons end with a write, which may follow the
+// start of blocks, branches and loops.
+func isWrite(code parse.Cursor) bool {
+	for i := range code {
+		startsStatement := i == 0 || code[i-1:].Is("BEGIN", "ATOMIC", "THEN", "ELSE", "DO", "LOOP", "REPEAT")
+		isFunction := code.At(i+1).Word == "("
+		if startsStatement && !isFunction && code[i:].Is("INSERT", "UPDATE", "DELETE", "REPLACE") {
+			return true
+		}
+	}
+	return false
+}
+
 // countFlow follows the counts that are still the caller's along all paths through a body. The set
 // only shrinks along a path, so the first round of a loop covers all later ones.
-//
-// It does not enter handlers. They run after a statement has raised a condition, and the counts
-// then describe that statement or are undefined.
 type countFlow struct {
 	mode parse.Mode
 	read Counts
@@ -74,11 +123,7 @@ func (f *countFlow) after(s Stmt, inherited Counts) Counts {
 			inherited = f.after(next, inherited)
 		}
 	case *Block:
-		for _, d := range x.Declarations {
-			f.evaluate(d.Default, inherited)
-		}
-		inherited = f.after(x.Body, inherited)
-		return inherited | f.atLeave[x]
+		return f.afterBlock(x, inherited)
 	case *If:
 		return f.afterBranches(x, inherited)
 	case *Loop:
@@ -113,6 +158,19 @@ func (f *countFlow) after(s Stmt, inherited Counts) Counts {
 	return inherited
 }
 
+func (f *countFlow) afterBlock(x *Block, inherited Counts) Counts {
+	for _, d := range x.Declarations {
+		f.evaluate(d.Default, inherited)
+	}
+	remaining := f.after(x.Body, inherited)
+	for _, h := range x.Handlers {
+		// Any statement can start a handler, even the first. Its condition replaces the row count.
+		// After a CONTINUE handler, the statement that has failed may have been the only query.
+		remaining |= f.after(h.Body, inherited&^RowCount)
+	}
+	return remaining | f.atLeave[x]
+}
+
 func (f *countFlow) afterBranches(x *If, inherited Counts) (remaining Counts) {
 	f.evaluate(x.Operand, inherited)
 	for _, branch := range x.Branches {
@@ -145,7 +203,7 @@ func (f *countFlow) evaluate(s *SQL, inherited Counts) {
 	}
 }
 
-// replacedBy returns the counts that a statement is known to replace on both flavors.
+// replacedBy returns the counts that a statement is known to replace.
 func (f *countFlow) replacedBy(s *SQL) Counts {
 	switch x := s.Tree.(type) {
 	case parse.Query:
@@ -154,8 +212,10 @@ func (f *countFlow) replacedBy(s *SQL) Counts {
 		if x.Query != nil {
 			return allCounts
 		}
-	case *parse.CallStmt: // the procedure may run no statement
-		return 0
+	case *parse.CallStmt:
+		if !f.mode.MariaDB { // on MySQL, a procedure that runs no statement changes nothing
+			return 0
+		}
 	case *parse.SetStmt: // it may assign a parameter or a column of NEW, which changes neither
 		return 0
 	case *parse.ExecuteStmt:

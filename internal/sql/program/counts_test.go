@@ -27,7 +27,9 @@ func TestInheritedCounts(t *testing.T) {
 		{"CALL q(); " + readRows, RowCount, allCounts},
 		{"PREPARE s FROM @q; EXECUTE s; " + readFound, 0, 0},
 		{"DECLARE c CURSOR FOR SELECT 1; OPEN c; FETCH c INTO p; " + readFound + readRows, RowCount, RowCount},
-		{"DECLARE EXIT HANDLER FOR SQLEXCEPTION " + readRows + query, 0, 0},
+		{"DECLARE EXIT HANDLER FOR SQLEXCEPTION " + readRows + query, 0, FoundRows},
+		{"DECLARE CONTINUE HANDLER FOR SQLWARNING " + readFound + query, FoundRows, FoundRows},
+		{"SET p = `row_count`(); ", RowCount, allCounts},
 		{"IF p THEN " + update + "END IF; " + readRows, RowCount, allCounts},
 		{"IF p THEN " + update + "ELSE " + query + "END IF; " + readRows, 0, FoundRows},
 		{"IF p THEN " + update + "ELSEIF ROW_COUNT() THEN " + update + "END IF; ", RowCount, allCounts},
@@ -38,7 +40,11 @@ func TestInheritedCounts(t *testing.T) {
 		{"l: LOOP " + update + "LEAVE l; END LOOP; " + readRows, 0, FoundRows},
 		{"l: LOOP IF p THEN LEAVE l; END IF; " + update + "END LOOP; " + readRows, RowCount, allCounts},
 		{"b: BEGIN IF p THEN LEAVE b; END IF; " + query + "END; ", 0, allCounts},
-		{update + readRows + "XA START 'x'; ", RowCount, allCounts}, // it cannot be parsed
+		// The rest cannot be parsed.
+		{"XA START 'x'; IF p THEN " + update + readRows + "END IF; ", 0, allCounts},
+		{"XA START 'x'; IF p THEN " + update + "ELSE " + readRows + "END IF; ", RowCount, allCounts},
+		{"XA START 'x'; IF p THEN " + update + "END IF; " + readRows, RowCount, allCounts},
+		{"XA START 'x'; " + query + readFound, FoundRows, allCounts},
 	} {
 		read, kept := InheritedCounts([]byte("BEGIN "+c.body+"END"), parse.Mode{})
 		if read != c.read || kept != c.kept {

@@ -544,6 +544,7 @@ func (p *parser) fetch() Stmt {
 }
 
 func (p *parser) signal() Stmt {
+	p.out.runsStatements = true
 	t := &p.tokens
 	s := &Signal{Resignals: t.Next().Word == "RESIGNAL"}
 	if !t.Empty() && !t.Is("SET", ";") {
@@ -638,6 +639,7 @@ func (p *parser) set() Stmt {
 }
 
 func (p *parser) plain(text string) Stmt {
+	p.out.runsStatements = true
 	s := p.sql(text)
 	switch x := s.Tree.(type) {
 	case parse.Query:

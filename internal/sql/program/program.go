@@ -31,6 +31,8 @@ type Program struct {
 	Anchors []*catalog.Table
 	// ReturnsRows is true if a statement can send a result set to the client.
 	ReturnsRows bool
+	// runsStatements is true if the program has a Plain, a SelectInto or a Signal.
+	runsStatements bool
 }
 
 // Storage says where the value of a variable is kept.

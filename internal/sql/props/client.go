@@ -24,20 +24,26 @@ type GatewayOnly struct {
 const describesClient = ClientUser | Account | ConnectionID
 
 // ClientFunction returns the name of a function in the body of stored code that may describe the
-// client's connection, account or previous statement, such as "USER". It returns "" if there is
-// none.
+// client's connection or account, or the rows that it has changed, such as "USER".
+// It returns "" if there is none.
 func ClientFunction(body []byte, mode parse.Mode) string {
 	code := parse.Lexemes(body, mode)
-	if name := firstCall(code, describesClient); name != "" || program.NamedCounts(code) == 0 {
+	if name := firstCall(code, describesClient); name != "" {
 		return name
 	}
-	switch read, _ := program.InheritedCounts(body, mode); {
-	case read&program.RowCount != 0:
+	if (source{body, mode}).mayInherit(code, program.RowCount) {
 		return "ROW_COUNT"
-	case read&program.FoundRows != 0:
-		return "FOUND_ROWS"
 	}
 	return ""
+}
+
+// mayInherit reports whether the body, which has the given tokens, may read a count of its caller.
+func (s source) mayInherit(code parse.Cursor, count program.Counts) bool {
+	if program.NamedCounts(code)&count == 0 { // most code need not be parsed
+		return false
+	}
+	read, _ := program.InheritedCounts(s.text, s.mode)
+	return read&count != 0
 }
 
 // firstCall returns the first function without arguments that has one of the traits, or "".
@@ -69,8 +75,11 @@ func (f *finder) needGateway(construct, fix string) {
 }
 
 // checkCode examines a routine, a trigger or a compound statement that assigns the settings.
-func (f *finder) checkCode(code source, settings []string) {
-	if name := ClientFunction(code.text, code.mode); name != "" {
+func (f *finder) checkCode(body source, code parse.Cursor, settings []string) {
+	if body.mayInherit(code, program.FoundRows) {
+		f.effects.NeedsFoundRows = true
+	}
+	if name := ClientFunction(body.text, body.mode); name != "" {
 		f.needGateway(name+"() in stored code that a server runs", "create that code again through a gateway")
 	}
 	// The gateway cannot read these back, because they change by themselves. A literal does not
@@ -83,21 +92,27 @@ func (f *finder) checkCode(code source, settings []string) {
 }
 
 // checkFoundRows examines the procedure or compound statement that the client has called. If any
-// code has SQL_CALC_FOUND_ROWS, the session takes FOUND_ROWS() from the connection afterward. That
-// is the client's count only if a query has run.
+// code has SQL_CALC_FOUND_ROWS, the session takes FOUND_ROWS() from the connection afterward.
+// Unless a query is sure to run, the connection must therefore start with the client's count.
 func (f *finder) checkFoundRows() {
 	if f.called == nil || !f.effects.CalcsFoundRows {
 		return
 	}
 	if _, kept := program.InheritedCounts(f.called.text, f.called.mode); kept&program.FoundRows != 0 {
-		f.needGateway("SQL_CALC_FOUND_ROWS in stored code that may end without a query", "end it with a SELECT")
+		f.effects.NeedsFoundRows = true
 	}
 }
 
 // checkView examines the query of a view of db.
 func (f *finder) checkView(db *catalog.Database, query parse.Cursor) {
+	const fix = "let the view call a stored function that returns the value"
 	if name := f.misledCall(db, query); name != "" {
-		f.needGateway(name+"() in a view", "let the view call a stored function that returns the value")
+		f.needGateway(name+"() in a view", fix)
+	}
+	counts := program.NamedCounts(query)
+	f.effects.NeedsFoundRows = f.effects.NeedsFoundRows || counts&program.FoundRows != 0
+	if counts&program.RowCount != 0 {
+		f.needGateway("ROW_COUNT() in a view", fix)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -25,6 +26,8 @@ type Effects struct {
 	ReadsAll     bool     // an XPath expression may read any user variable
 	// CalcsFoundRows is true if stored code has SQL_CALC_FOUND_ROWS.
 	CalcsFoundRows bool
+	// NeedsFoundRows is true if the connection must have the client's FOUND_ROWS().
+	NeedsFoundRows bool
 	// MayAddColumn is true on MariaDB if stored code builds SQL that may add a column to a table.
 	MayAddColumn bool
 	// ReachesHidden is true if stored code may use a variable whose name starts with HiddenPrefix.
@@ -142,8 +145,23 @@ func (e Env) ChangesState(call *parse.FuncCall) bool {
 // rows, also through a view or other code. It assumes so if the catalog lacks a function or
 // a database.
 func (e Env) MayCallWriter(tree parse.Node) bool {
-	f := finder{mode: e.Mode, env: e}
-	isUnknown := contains(tree, func(n parse.Node) bool {
+	f, isUnknown := e.findFunctions(tree)
+	return isUnknown || f.writes || len(f.elsewhere) > 0
+}
+
+// MayChangeRowCount is like MayCallWriter, for a function that runs any statement. Its caller then
+// sees the ROW_COUNT() of that statement.
+func (e Env) MayChangeRowCount(tree parse.Node) bool {
+	f, isUnknown := e.findFunctions(tree)
+	changesCount := func(body source) bool { return program.MayChangeRowCount(body.text, body.mode) }
+	return isUnknown || len(f.elsewhere) > 0 || slices.ContainsFunc(f.bodies, changesCount)
+}
+
+// findFunctions examines the stored functions that the expressions in a tree may call. isUnknown is
+// true if the catalog lacks a function or a database.
+func (e Env) findFunctions(tree parse.Node) (f *finder, isUnknown bool) {
+	f = &finder{mode: e.Mode, env: e}
+	isUnknown = contains(tree, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.FuncCall:
 			if IsStored(x, e.Mode) {
@@ -159,7 +177,7 @@ func (e Env) MayCallWriter(tree parse.Node) bool {
 		}
 		return false
 	})
-	return isUnknown || f.writes || len(f.elsewhere) > 0
+	return f, isUnknown
 }
 
 // TriggerMayUse reports whether a trigger of db may read or write a table for which match is true,

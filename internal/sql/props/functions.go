@@ -55,6 +55,13 @@ var traits = map[string]Trait{
 	"LOAD_FILE": ServerFile, "VERSION": ServerVersion, "SLEEP": Sleep,
 }
 
+// MayComputeLongTime reports whether n is a call that can compute a TIME of a day or more.
+func MayComputeLongTime(n parse.Node) bool {
+	call, isCall := n.(*parse.FuncCall)
+	functions := []string{"TIMEDIFF", "ADDTIME", "SUBTIME", "SEC_TO_TIME", "MAKETIME", "TIME"}
+	return isCall && (call.CastType == "TIME" || slices.Contains(functions, call.Name))
+}
+
 // Function returns the traits of a built-in function, named in upper case as in parse.FuncCall.Name
 // and parse.Lexeme.Word. Use Call if there is a syntax tree.
 func Function(name string) Trait { return traits[name] }

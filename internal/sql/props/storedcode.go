@@ -41,6 +41,8 @@ type finder struct {
 	onTable func(db *catalog.Database, t *catalog.Table, write bool)
 	// onBody, unless it is nil, gets the body of each routine and trigger.
 	onBody func(db *catalog.Database, code parse.Cursor, sqlMode string)
+	// bodies has their texts.
+	bodies []source
 }
 
 // literal is a string in stored code, which dynamic SQL may execute.
@@ -93,6 +95,7 @@ func (f *finder) result() *Effects {
 	f.checkFoundRows()
 	readsState := f.effects.InsertID || len(f.effects.Variables) > 0 || f.effects.ReadsAll
 	readsState = readsState || f.effects.ReachesHidden || len(f.effects.Prepared) > 0
+	readsState = readsState || f.effects.NeedsFoundRows
 	needsAttention := f.effects.Unavailable != "" || len(f.effects.DDL) > 0
 	// Nil lets the session forward the statement without copying any state.
 	if !readsState && !f.effects.Changes() && !needsAttention {
@@ -173,7 +176,7 @@ func (f *finder) addStatement(db *catalog.Database, sql []byte, write, compound 
 		f.depth++
 		defer func() { f.depth-- }()
 		f.called = &source{sql, f.mode}
-		f.checkCode(*f.called, f.addSettings(code, nil))
+		f.checkCode(*f.called, code, f.addSettings(code, nil))
 	}
 	f.scan(db, code, write, compound)
 
@@ -205,7 +208,9 @@ func (f *finder) addBody(db *catalog.Database, text, sqlMode string, params []ca
 		f.effects.Dynamic = true
 		f.effects.InsertID = true
 	}
-	code := tokensOf(text, sqlMode, f.mode)
+	body := sourceOf(text, sqlMode, f.mode)
+	f.bodies = append(f.bodies, body)
+	code := parse.Lexemes(body.text, body.mode)
 	if f.onBody != nil {
 		f.onBody(db, code, sqlMode)
 	}
@@ -215,7 +220,7 @@ func (f *finder) addBody(db *catalog.Database, text, sqlMode string, params []ca
 	f.depth++
 	f.scan(db, code, writes, true)
 	f.depth--
-	f.checkCode(sourceOf(text, sqlMode, f.mode), f.addSettings(code, params))
+	f.checkCode(body, code, f.addSettings(code, params))
 }
 
 // addSettings adds the system variables that stored code assigns, which it also returns, and what
