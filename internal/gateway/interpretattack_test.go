@@ -144,10 +144,12 @@ func (b *fixture) visibleTextHasNoSecret(t *testing.T) {
 		{"1235 ", "SET @s = CONCAT('SHOW TABLES WHERE EXP(', p, ')'); " + dynamic},
 		{"1690 ", "DO GET_LOCK(CONCAT(EXP(p)), 0)"},
 		{"1690 ", "SELECT IS_FREE_LOCK(CONCAT(EXP(p))) INTO n"},
-		{"1235 ", "SELECT SQL_CALC_FOUND_ROWS EXP(p) FROM till LIMIT 1"},
+		{"1690 ", "SELECT SQL_CALC_FOUND_ROWS EXP(p) FROM vault WHERE id = 4 LIMIT 1"},
 		{"1235 ", "CREATE TEMPORARY TABLE near.copied SELECT EXP(p) v"},
 		{"1690 ", "SET @s = CONCAT('SELECT EXP(', p, ') FROM near.migrated WHERE EXP(', p, ')'); " + dynamic},
 		{"1690 ", "SET div_precision_increment = EXP(p)"},
+		{"", "SELECT SQL_CALC_FOUND_ROWS 1 INTO n FROM vault, (SELECT 1 UNION SELECT 2) two WHERE id = 4 LIMIT 1; " +
+			"IF FOUND_ROWS() <> 2 THEN SIGNAL SQLSTATE '45000'; END IF"},
 		// The argument n is older than the definer's value.
 		{"", "SHOW TABLES WHERE n = 0"},
 		{"", "IF GET_LOCK(CONCAT('job', n), 0) THEN DO RELEASE_LOCK(CONCAT('job', n)); END IF"},

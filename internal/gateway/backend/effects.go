@@ -277,11 +277,11 @@ func (r *Statement) finishQuery(c *pool.Conn, rows response, err error) {
 }
 
 // hasHiddenCount reports whether only the server knows FOUND_ROWS() after a response. It counts the
-// rows that OFFSET has skipped, and those of a procedure's last query. After a procedure without
-// a query, the connection has only the count of some earlier statement.
+// rows that OFFSET or SQL_CALC_FOUND_ROWS has skipped, and those of a procedure's last query. After
+// a procedure without a query, the connection has only the count of some earlier statement.
 func hasHiddenCount(p *plan.Plan, rows response) bool {
 	if !p.IsCall {
-		return p.Offset != nil
+		return p.Offset != nil || p.Uses&props.CalcsFoundRows != 0
 	}
 	return rows.HadResultSet() || p.Effects != nil && p.Effects.CalcsFoundRows
 }

@@ -78,13 +78,16 @@ func (s *Session) readPinned(q *query, sink exec.Sink) (wire.OK, error) {
 	s.last.setWarnings()
 	shardQuery := exec.Query{SQL: sql, Write: p.Writes(), Lock: locks != rewrite.NoLocks}
 	r := s.back.LockingStatement(q.snap, locks, backend.LockNames(q.tree, q.sql))
-	if s.back.MustHideText() && !q.uses.CalcFoundRows {
+	if s.back.MustHideText() || q.uses.CalcFoundRows && r.NeedsDefiner(p) {
 		ok, err := r.RunLocking(to, p, q.sql, q.slots, sink)
 		if err != nil {
 			return ok, s.back.HandleError(err)
 		}
 		s.back.AfterPlan(p)
 		s.last.setWarnings(r.Warnings...)
+		if q.uses.CalcFoundRows && r.HasFound {
+			s.last.foundRows = r.Found
+		}
 		return ok, nil
 	}
 	sql = r.Labeled(p, to.Shard, shardQuery)
@@ -115,7 +118,7 @@ func (s *Session) runPinned(st *statement) error {
 	}
 	if out.Started() {
 		s.last.rowCount = -1
-		if !st.uses.CalcFoundRows { // otherwise queryPinned has read the server's count
+		if !st.uses.CalcFoundRows { // otherwise readPinned has read the server's count
 			s.last.foundRows = out.Count()
 		}
 		return out.Finish(ok, s.stmt.more)
