@@ -20,8 +20,8 @@ func (b *Backend) needsFixedTime(pl *plan.Plan) bool {
 	return b.fixedTime != 0 && readsClock
 }
 
-// ApplyFixedTime gives c the time of FixTime, if there is one. It is for queries without a plan. The
-// connection is reset when the query's statement ends, or when it returns to its pool.
+// ApplyFixedTime gives c the time of FixTime, if there is one. It is for queries without a plan.
+// The connection is reset when the query's statement ends, or when it returns to its pool.
 func (b *Backend) ApplyFixedTime(ctx context.Context, c *pool.Conn) error {
 	if b.fixedTime == 0 || b.setsTimestamp() {
 		return nil

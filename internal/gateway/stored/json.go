@@ -157,7 +157,8 @@ func (r *Runner) checkComputedTimes(s *program.SQL, env environment) (err error)
 	needsRowOrCode := func(n parse.Node) bool {
 		ref, isName := n.(*parse.ColumnRef)
 		_, isSubquery := n.(*parse.Subquery)
-		return isSubquery || r.isStoredCall(n) || isName && variableAt(s, ref) == nil
+		isColumn := isName && variableAt(s, ref) == nil
+		return isColumn || isSubquery || r.isStoredCall(n)
 	}
 	parse.Walk(s.Tree, func(n parse.Node) bool {
 		isElement := props.MayComputeLongTime(n) && becomesJSON(s.Tree, n.Range())

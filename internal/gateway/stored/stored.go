@@ -158,7 +158,7 @@ type Runner struct {
 	env plan.Env
 	// hasSignaled is true once code has raised an error itself, which no repetition would change.
 	hasSignaled bool
-	// hasLostRowCount is true while a server's ROW_COUNT() may be that of a statement in a function.
+	// hasLostRowCount is true while ROW_COUNT() should describe a statement in a function.
 	hasLostRowCount bool
 	// lastingWrites counts the steps that no rollback undoes, and that must not be repeated.
 	lastingWrites int
