@@ -69,17 +69,21 @@ const untrackedLock = ""
 // acquired twice must be released twice.
 func (r *Statement) refreshNamedLocks(p *ShardSession) {
 	if r.locks == rewrite.AcquiresLock || r.locks == rewrite.ReleasesLock {
-		r.b.checkNamedLocks(p, r.lockNames)
+		r.b.checkNamedLocks(p, r.lockNames, []string{r.b.Route.Scope.Database})
 	}
 }
 
 // checkNamedLocks keeps those of the known and the acquired locks that the connection holds.
-func (b *Backend) checkNamedLocks(p *ShardSession, acquired []string) {
+// databases has those whose sessions or stored code have just used locks, or "" for none.
+func (b *Backend) checkNamedLocks(p *ShardSession, acquired, databases []string) {
 	if len(p.namedLocks) == 0 {
 		p.lockOwners = nil
 	}
-	if b.Route.Scope.Database != "" {
-		owner := b.Route.NamedLockOwner(b.Route.Snapshot())
+	for _, database := range databases {
+		if database == "" {
+			continue
+		}
+		owner := b.Route.NamedLockOwner(b.Route.Snapshot(), database)
 		if owner != nil && !slices.ContainsFunc(p.lockOwners, owner.Is) {
 			p.lockOwners = append(p.lockOwners, owner)
 		}

@@ -32,6 +32,9 @@ func (b *Backend) ActAs(definer *users.Account) (restore func()) {
 	return func() { b.definer = outer }
 }
 
+// ActsAsDefiner reports whether the running code runs as another user than its caller.
+func (b *Backend) ActsAsDefiner() bool { return b.definer != nil }
+
 // NeedsDefiner reports whether the queries of p would run with other privileges than the session's.
 // WithConn cannot run those.
 func (r *Statement) NeedsDefiner(p *plan.Plan) bool {
@@ -258,6 +261,10 @@ func (p *ShardSession) checkProxy() {
 	if exceeds {
 		p.markReplayUnsafe("a routine or view together with a write beyond the user's own privileges")
 	}
+}
+
+func needsFoundRows(p *plan.Plan) bool {
+	return p != nil && p.Effects != nil && p.Effects.NeedsFoundRows
 }
 
 func readsInsertID(p *plan.Plan) bool { return p.Effects != nil && p.Effects.InsertID }

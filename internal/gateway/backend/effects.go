@@ -67,11 +67,12 @@ func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
 	}
 	// Locks exclude each other only if all are taken on the same server.
 	if e.Locks {
-		home, err := b.Route.NamedLockShard(b.Route.Snapshot())
+		other, err := b.Route.LockShardBesides(b.Route.Snapshot(), sh, e.LockDatabases)
 		if err != nil {
 			return err
 		}
-		if !home.Is(sh) || !b.Route.Scope.Primary() {
+		if other != nil || !b.Route.Scope.Primary() {
+			home := cmp.Or(other, sh)
 			return errcode.New(errcode.Unsupported,
 				"a named lock in stored code outside the primary of "+home.Keyspace.Name+"/"+home.Name,
 				"take the lock in a separate statement, or set own_named_locks in the vschema")
@@ -163,7 +164,7 @@ func (b *Backend) PullState(c *pool.Conn, p *plan.Plan) {
 		owner.tempTables = owner.tempTables || p.Effects.TempTables
 		owner.tempTablesOfCode = owner.tempTablesOfCode || p.Effects.TempTables || p.Effects.Dynamic
 		if p.Effects.Locks {
-			b.checkNamedLocks(owner, p.Effects.LockNames)
+			b.checkNamedLocks(owner, p.Effects.LockNames, p.Effects.LockDatabases)
 		}
 	}
 	// The session would go on with wrong variables. A kill is no reason to end it, though.

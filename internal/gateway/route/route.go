@@ -259,17 +259,17 @@ func (r *Router) locate(
 	return d, false, nil
 }
 
-// NamedLockOwner returns the database of the running code, or else of the session, if that has its
-// own named locks. Otherwise it returns nil.
-func (r *Router) NamedLockOwner(snap *discovery.Snapshot) *discovery.Database {
+// NamedLockOwner returns the database of the code that uses a named lock, or else of the session,
+// if that has its own named locks. Otherwise it returns nil.
+func (r *Router) NamedLockOwner(snap *discovery.Snapshot, databaseOfCode string) *discovery.Database {
 	if snap.VSchema == nil {
 		return nil
 	}
 	// The code of such a database must exclude itself for any caller. Other code must exclude the
 	// sessions of its caller's database.
-	for _, scope := range []*Scope{r.Scope, cmp.Or(r.ClientScope, r.Scope)} {
-		if db := snap.VSchema.Database(scope.Database); db != nil && db.OwnNamedLocks {
-			return snap.Databases[scope.Database]
+	for _, name := range []string{databaseOfCode, cmp.Or(r.ClientScope, r.Scope).Database} {
+		if db := snap.VSchema.Database(name); db != nil && db.OwnNamedLocks {
+			return snap.Databases[name]
 		}
 	}
 	return nil
@@ -280,7 +280,24 @@ func (r *Router) NamedLockOwner(snap *discovery.Snapshot) *discovery.Database {
 // all keyspaces are sharded, it is the first shard of the first keyspace. All gateways choose the
 // same shard, even if it is down: see docs/design/outages.md.
 func (r *Router) NamedLockShard(snap *discovery.Snapshot) (*discovery.Shard, error) {
-	if db := r.NamedLockOwner(snap); db != nil {
+	return r.namedLockShard(snap, r.Scope.Database)
+}
+
+// LockShardBesides returns a shard other than sh on which the stored code of one of the databases
+// must take its named locks. It returns nil if sh can run all that code.
+func (r *Router) LockShardBesides(
+	snap *discovery.Snapshot, sh *discovery.Shard, databases []string,
+) (*discovery.Shard, error) {
+	for _, database := range databases {
+		if lockShard, err := r.namedLockShard(snap, database); err != nil || !lockShard.Is(sh) {
+			return lockShard, err
+		}
+	}
+	return nil, nil
+}
+
+func (r *Router) namedLockShard(snap *discovery.Snapshot, databaseOfCode string) (*discovery.Shard, error) {
+	if db := r.NamedLockOwner(snap, databaseOfCode); db != nil {
 		home := db.HomeShard()
 		if home == nil {
 			return nil, errcode.New(errcode.KeyspaceIncomplete, db.Keyspace.Name, "database "+db.Name)

@@ -57,6 +57,10 @@ func (h codeHost) mustTakeOverCall(st *statement) bool {
 	if h.sharesPreparedName(p) || s.back.Tx.IsSplit() {
 		return true
 	}
+	// The procedure that gives a call its definer's privileges replaces FOUND_ROWS().
+	if p.Effects != nil && p.Effects.NeedsFoundRows && s.back.ActsAsDefiner() {
+		return true
+	}
 	usesLocks := p.Effects != nil && p.Effects.Locks && s.back.Route.Scope.Shard == ""
 	if !usesLocks && !s.back.Tx.HasWrittenBesides(nil) {
 		return false
@@ -76,10 +80,10 @@ func (h codeHost) mustTakeOverCall(st *statement) bool {
 	return s.back.Tx.HasWrittenBesides(to.Shard) || usesLocks && !h.holdsNamedLocks(st, to.Shard)
 }
 
-// holdsNamedLocks reports whether a shard is the one on which the session takes its named locks.
+// holdsNamedLocks reports whether a shard is the one on which the code of st takes named locks.
 func (h codeHost) holdsNamedLocks(st *statement, shard *discovery.Shard) bool {
-	lockShard, err := h.s.back.Route.NamedLockShard(st.snap)
-	return err != nil || lockShard.Is(shard) // the statement itself meets the error
+	other, err := h.s.back.Route.LockShardBesides(st.snap, shard, st.plan.Effects.LockDatabases)
+	return err != nil || other == nil // the statement itself meets the error
 }
 
 // sharesPreparedName reports whether stored code uses the name of one of the session's prepared

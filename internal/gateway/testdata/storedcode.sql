@@ -1180,6 +1180,12 @@ SELECT a.id FROM ic a, ic b ORDER BY 1 LIMIT 15, 1
 CALL ic_handled(4)
 SELECT id FROM ic WHERE id < 0
 CALL ic_handled(1)
+CREATE PROCEDURE ic_failed() BEGIN DECLARE a int; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END;
+  SELECT n INTO a FROM ic_plain WHERE missing; SELECT FOUND_ROWS(); END
+SELECT a.id FROM ic a, ic b ORDER BY 1 LIMIT 16, 1
+SET sql_big_selects = 0, max_join_size = 10
+CALL ic_failed()
+SET max_join_size = DEFAULT, sql_big_selects = DEFAULT
 @mariadb CREATE PROCEDURE ic_each() BEGIN FOR r IN (SELECT 1 + 1 AS m) DO UPDATE ic_plain SET n = r.m; SET @c = ROW_COUNT(); END FOR; END
 @mariadb CALL ic_each()
 @mariadb SELECT @c

@@ -33,14 +33,14 @@ func (v *Variables) Push(ctx context.Context, c *pool.Conn, e *props.Effects) (s
 
 // PushFoundRows implements backend.State.
 func (v *Variables) PushFoundRows(ctx context.Context, c *pool.Conn) error {
-	_, _, err := backend.QueryAll(ctx, c, queryThatFinds(v.session.Values().FoundRows), 1)
+	_, _, err := backend.QueryAll(ctx, c, queryThatFinds(v.session.Values().FoundRows, v.cfg.MariaDB), 1)
 	return err
 }
 
 // queryThatFinds returns a query after which FOUND_ROWS() is n, since no statement can assign that
-// value. The query skips all but the last of n rows, which is less work than the client's own query
-// has had in counting them.
-func queryThatFinds(n uint64) string {
+// value. The query skips all but the last of n rows, so it takes about as long as the client's own
+// query that has counted them. The session's limits on queries do not apply to it.
+func queryThatFinds(n uint64, mariaDB bool) string {
 	if n == 0 {
 		return "SELECT 1 FROM DUAL WHERE FALSE LIMIT 1"
 	}
@@ -50,7 +50,11 @@ func queryThatFinds(n uint64) string {
 	for skipped := (n - 1) / rowsPerTable; skipped > 0; skipped /= rowsPerTable {
 		from += fmt.Sprint(", ", table, " t", skipped)
 	}
-	return fmt.Sprint("SELECT 1 FROM ", from, " LIMIT 1 OFFSET ", n-1)
+	start := "SELECT /*+ MAX_EXECUTION_TIME(4294967295) SET_VAR(sql_big_selects = 1) */"
+	if mariaDB {
+		start = "SET STATEMENT max_statement_time = 0, sql_big_selects = 1 FOR SELECT"
+	}
+	return fmt.Sprint(start, " 1 FROM ", from, " LIMIT 1 OFFSET ", n-1)
 }
 
 // StateSQL returns the SET statement that copies the state in e to a connection, or "" if there is

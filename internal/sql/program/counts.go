@@ -111,6 +111,8 @@ func isWrite(code parse.Cursor) bool {
 type countFlow struct {
 	mode parse.Mode
 	read Counts
+	// survivesQueries is FoundRows where the code goes on after a failed query, and otherwise 0.
+	survivesQueries Counts
 	// atLeave has the inherited counts at the LEAVE statements of each block or loop.
 	atLeave map[Stmt]Counts
 }
@@ -143,29 +145,44 @@ func (f *countFlow) after(s Stmt, inherited Counts) Counts {
 		f.evaluate(x.Value, inherited)
 	case *Open:
 		f.evaluate(x.Cursor.Query, inherited)
-		return inherited &^ FoundRows
+		return f.without(inherited, FoundRows)
 	case *SelectInto:
 		f.evaluate(x.Query, inherited)
-		return 0
+		return f.without(inherited, allCounts)
 	case *GetDiagnostics:
 		if slices.ContainsFunc(x.Items, func(item DiagnosticsItem) bool { return item.Name == "ROW_COUNT" }) {
 			f.read |= inherited & RowCount
 		}
 	case *Plain:
 		f.evaluate(x.SQL, inherited)
-		return inherited &^ f.replacedBy(x.SQL)
+		return f.without(inherited, f.replacedBy(x.SQL))
 	}
 	return inherited
+}
+
+// without returns what remains of inherited after a statement that replaces counts if it succeeds.
+func (f *countFlow) without(inherited, replaced Counts) Counts {
+	return inherited &^ (replaced &^ f.survivesQueries)
+}
+
+// continuesAfterError is false for an EXIT handler, and for one that only waits for the last row.
+func continuesAfterError(h *Handler) bool {
+	mayBeError := func(m Match) bool { return m.Class != NotFound && m.State != "02000" }
+	return !h.Exits && slices.ContainsFunc(h.Conditions, mayBeError)
 }
 
 func (f *countFlow) afterBlock(x *Block, inherited Counts) Counts {
 	for _, d := range x.Declarations {
 		f.evaluate(d.Default, inherited)
 	}
+	outer := f.survivesQueries
+	if slices.ContainsFunc(x.Handlers, continuesAfterError) {
+		f.survivesQueries = FoundRows
+	}
 	remaining := f.after(x.Body, inherited)
+	f.survivesQueries = outer
 	for _, h := range x.Handlers {
 		// Any statement can start a handler, even the first. Its condition replaces the row count.
-		// After a CONTINUE handler, the statement that has failed may have been the only query.
 		remaining |= f.after(h.Body, inherited&^RowCount)
 	}
 	return remaining | f.atLeave[x]

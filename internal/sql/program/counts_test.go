@@ -29,6 +29,8 @@ func TestInheritedCounts(t *testing.T) {
 		{"DECLARE c CURSOR FOR SELECT 1; OPEN c; FETCH c INTO p; " + readFound + readRows, RowCount, RowCount},
 		{"DECLARE EXIT HANDLER FOR SQLEXCEPTION " + readRows + query, 0, FoundRows},
 		{"DECLARE CONTINUE HANDLER FOR SQLWARNING " + readFound + query, FoundRows, FoundRows},
+		{"DECLARE CONTINUE HANDLER FOR 1146 BEGIN END; " + query + readFound, FoundRows, FoundRows},
+		{"DECLARE CONTINUE HANDLER FOR NOT FOUND BEGIN END; " + query + readFound, 0, FoundRows},
 		{"SET p = `row_count`(); ", RowCount, allCounts},
 		{"IF p THEN " + update + "END IF; " + readRows, RowCount, allCounts},
 		{"IF p THEN " + update + "ELSE " + query + "END IF; " + readRows, 0, FoundRows},

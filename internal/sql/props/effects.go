@@ -24,6 +24,9 @@ type Effects struct {
 	TempTables   bool     // stored code creates temporary tables, or HANDLER opens a table
 	Dynamic      bool     // stored code is hidden or builds SQL, so it may use any user variable
 	ReadsAll     bool     // an XPath expression may read any user variable
+	// LockDatabases has the databases of the code that uses named locks, in their own letter case.
+	// A compound statement without a database has "".
+	LockDatabases []string
 	// CalcsFoundRows is true if stored code has SQL_CALC_FOUND_ROWS.
 	CalcsFoundRows bool
 	// NeedsFoundRows is true if the connection must have the client's FOUND_ROWS().

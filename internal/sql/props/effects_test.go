@@ -26,7 +26,7 @@ func TestRoutine(t *testing.T) {
 		"BEGIN SELECT 1; SELECT FOUND_ROWS(), CONNECTION_ID(); END":         nil,
 		"DEALLOCATE PREPARE A":                                              {Prepared: a},
 		"DO GET_LOCK('l', 0), GET_LOCK(p, 0)": {
-			Locks: true, LockNames: []string{"", "'l'"},
+			Locks: true, LockNames: []string{"", "'l'"}, LockDatabases: []string{""},
 		},
 		"EXECUTE IMMEDIATE 'SET a = 1'": {
 			Dynamic: true, ReachesHidden: true, InsertID: true, Settings: a,

@@ -282,6 +282,9 @@ func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored boo
 		}
 		if stored {
 			e.addResources(code, i)
+			if Function(x.Word).Is(NamedLock) {
+				e.addLockIn(db)
+			}
 			if kind := kindOfDDL(code[i:]); kind != "" && previous != "SHOW" {
 				e.DDL = append(e.DDL, kind)
 			}
@@ -329,10 +332,21 @@ func precededInStatement(code parse.Cursor, i int, word string) bool {
 	return false
 }
 
+// addLockIn records that code of db, which may be nil, uses a named lock.
+func (s *Effects) addLockIn(db *catalog.Database) {
+	name := ""
+	if db != nil {
+		name = db.Name
+	}
+	s.Locks = true
+	if !slices.Contains(s.LockDatabases, name) {
+		s.LockDatabases = append(s.LockDatabases, name)
+	}
+}
+
 // addResources records state that cannot be copied between connections.
 func (s *Effects) addResources(code parse.Cursor, i int) {
 	word := code[i].Word
-	s.Locks = s.Locks || Function(word).Is(NamedLock)
 	switch word {
 	case "GET_LOCK":
 		// The name goes into a query, so it must mean the same in any sql_mode and character set.
