@@ -137,6 +137,8 @@ func (b *fixture) visibleTextHasNoSecret(t *testing.T) {
 	keeper, c := b.login(t, "keeper", "bank"), b.login(t, "rogue", "near")
 	expectAll(t, c, "CREATE FUNCTION message() RETURNS text DETERMINISTIC BEGIN DECLARE m text; "+
 		"GET DIAGNOSTICS CONDITION 1 m = MESSAGE_TEXT; RETURN m; END", "CREATE TABLE migrated (id int PRIMARY KEY)")
+	expectAll(t, keeper, "CREATE FUNCTION last_found() RETURNS int READS SQL DATA RETURN FOUND_ROWS()",
+		"CREATE PROCEDURE needs_two() IF FOUND_ROWS() <> 2 THEN SIGNAL SQLSTATE '45000'; END IF")
 	const dynamic = "PREPARE s FROM @s; SET @s = NULL; EXECUTE s"
 	for i, test := range []struct{ outcome, body string }{
 		{"1235 ", "SHOW TABLES WHERE EXP(p)"},
@@ -150,6 +152,9 @@ func (b *fixture) visibleTextHasNoSecret(t *testing.T) {
 		{"1690 ", "SET div_precision_increment = EXP(p)"},
 		{"", "SELECT SQL_CALC_FOUND_ROWS 1 INTO n FROM vault, (SELECT 1 UNION SELECT 2) two WHERE id = 4 LIMIT 1; " +
 			"IF FOUND_ROWS() <> 2 THEN SIGNAL SQLSTATE '45000'; END IF"},
+		{"", "SELECT SQL_CALC_FOUND_ROWS 1 INTO n FROM vault, (SELECT 1 UNION SELECT 2) two WHERE id = 4 LIMIT 1; " +
+			"CALL needs_two()"},
+		{"1235 ", "INSERT INTO till VALUES (99, last_found())"},
 		// The argument n is older than the definer's value.
 		{"", "SHOW TABLES WHERE n = 0"},
 		{"", "IF GET_LOCK(CONCAT('job', n), 0) THEN DO RELEASE_LOCK(CONCAT('job', n)); END IF"},

@@ -124,6 +124,10 @@ func (r *Statement) admitDefiner() error {
 	if p.CallsWriter && b.account.Load().Grants.ReadOnly() {
 		return errcode.New(errcode.PrivilegeNeeded, "write")
 	}
+	// The definer's procedure runs queries of its own before the statement.
+	if p.Effects != nil && p.Effects.NeedsFoundRows {
+		return b.refuseForDefiner("a trigger, function or view that reads the previous FOUND_ROWS()")
+	}
 	// A write can also pass on a value, as in SET pin = (@p := pin).
 	if p.Class != plan.Write || p.Effects.Changes() {
 		b.hasSecrets = true
@@ -261,10 +265,6 @@ func (p *ShardSession) checkProxy() {
 	if exceeds {
 		p.markReplayUnsafe("a routine or view together with a write beyond the user's own privileges")
 	}
-}
-
-func needsFoundRows(p *plan.Plan) bool {
-	return p != nil && p.Effects != nil && p.Effects.NeedsFoundRows
 }
 
 func readsInsertID(p *plan.Plan) bool { return p.Effects != nil && p.Effects.InsertID }

@@ -39,9 +39,6 @@ func (r *Statement) send(
 	if !q.ChecksKey { // it reads no clock, and may be the only query on its shard
 		p.err = r.setClock(ctx, c, q.Write)
 	}
-	if p.err == nil && call != nil && needsFoundRows(r.plan) { // the procedure has queries of its own
-		p.err = r.b.refuseForDefiner("a trigger, function or view that reads the previous FOUND_ROWS()")
-	}
 	if p.err == nil {
 		p.err = r.b.pushState(c, r.plan, r.sealedSender(c, call))
 	}
