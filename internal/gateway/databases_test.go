@@ -114,9 +114,13 @@ func (b *fixture) ownNamedLocks(t *testing.T) {
 	}
 	expectAll(t, holder, "CREATE PROCEDURE take() SET @got = GET_LOCK('nightly', 0)")
 	expectAll(t, connect(t, b.addr, ""), "CALL own.take()", "SELECT @got => 0")
+	expectAll(t, connect(t, b.addr, "ta"), "CREATE PROCEDURE take() SET @got = GET_LOCK('nightly', 0)")
+	defer expectAll(t, connect(t, b.addr, "ta"), "DROP PROCEDURE take")
+	expectAll(t, holder, "CREATE PROCEDURE delegate() CALL ta.take()")
 	// A procedure without tables can run on the shard that has the other locks of its caller.
 	for _, caller := range []string{"ta", "tb"} {
-		expectAll(t, connect(t, b.addr, caller), "CALL own.take()", "SELECT @got => 0")
+		expectAll(t, connect(t, b.addr, caller), "CALL own.take()", "SELECT @got => 0",
+			"CALL own.delegate()", "SELECT @got => 0")
 	}
 
 	mustExec(t, connect(t, b.servers[0].Addr, ""), "CREATE DATABASE own")

@@ -155,6 +155,7 @@ func (b *fixture) visibleTextHasNoSecret(t *testing.T) {
 		{"", "SELECT SQL_CALC_FOUND_ROWS 1 INTO n FROM vault, (SELECT 1 UNION SELECT 2) two WHERE id = 4 LIMIT 1; " +
 			"CALL needs_two()"},
 		{"1235 ", "INSERT INTO till VALUES (99, last_found())"},
+		{"1235 ", "BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; TRUNCATE blind; END"},
 		// The argument n is older than the definer's value.
 		{"", "SHOW TABLES WHERE n = 0"},
 		{"", "IF GET_LOCK(CONCAT('job', n), 0) THEN DO RELEASE_LOCK(CONCAT('job', n)); END IF"},

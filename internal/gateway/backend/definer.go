@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -179,6 +180,30 @@ func (b *Backend) admitAsCaller(p *plan.Plan) error {
 		return nil
 	}
 	return b.refuseForDefiner("a routine, a view, metadata or a write-only table in this kind of statement")
+}
+
+// CheckDenial returns a refusal if a server has denied a statement of stored code only because it
+// has run as the caller. A handler must not let the code go on without that statement. Otherwise
+// CheckDenial returns err.
+func (b *Backend) CheckDenial(p *plan.Plan, err error) error {
+	isDenied := errno.Is(err, errno.DatabaseAccessDenied, errno.TableAccessDenied, errno.ColumnAccessDenied,
+		errno.RoutineAccessDenied, errno.PrivilegeNeeded)
+	if _, isGateways := errcode.Of(err); b.definer == nil || !isDenied || isGateways {
+		return err
+	}
+	caller, definer := b.account.Load().Grants, b.definer.Grants
+	_, hasOwnSteps := p.Root.(*plan.Interpret) // each of those was checked
+	// Whether a query runs as the caller also depends on the protocol; see readsBinary.
+	mayBeCallersQuery := p.Class == plan.Read && !meetsNeeds(caller, p)
+	r := &Statement{b: b, snap: b.Route.Snapshot()}
+	mayHaveRunAsCaller := mayBeCallersQuery || !r.canRunAsDefiner(p)
+	isDeniedToBoth := !meetsNeeds(definer, p) || caller.Covers(definer)
+	if hasOwnSteps || !mayHaveRunAsCaller || isDeniedToBoth {
+		return err
+	}
+	return errcode.New(errcode.Unsupported,
+		"DDL or another statement that only the definer may run, in stored code that a gateway runs,",
+		"grant the caller its privileges too, such as CREATE TEMPORARY TABLES, or DROP for TRUNCATE")
 }
 
 func (b *Backend) refuseForDefiner(what string) error {

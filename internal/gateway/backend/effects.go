@@ -113,7 +113,7 @@ func (b *Backend) pushState(c *pool.Conn, p *plan.Plan, send client.Interceptor)
 	// Queries on several shards push concurrently, and share the session's variables.
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
-	if err := b.pushVariables(c, e, send); err != nil || !e.NeedsFoundRows {
+	if err := b.pushVariables(c, e, send); err != nil || !e.MayShowFoundRows {
 		return err
 	}
 	if err := b.State.PushFoundRows(b.ctx, c); err != nil {

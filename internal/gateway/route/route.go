@@ -6,7 +6,6 @@
 package route
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -111,8 +110,9 @@ type Router struct {
 	Limiter     *BufferLimiter   // limits buffered statements
 	Keys        *hotkeys.Tracker // counts the keys that Find maps; may be nil
 	Bytes       int              // the length of the running statement
-	// ClientScope is the client's own Scope while stored code has replaced that, and otherwise nil.
-	ClientScope *Scope
+	// OuterDatabases has the default databases that running stored code has replaced, starting with
+	// the client's own.
+	OuterDatabases []string
 	// AvoidsReplicas sends the running statement to primaries, whatever the session asks for. A
 	// replica may not have the rows where the vschema says.
 	AvoidsReplicas bool
@@ -259,15 +259,16 @@ func (r *Router) locate(
 	return d, false, nil
 }
 
-// NamedLockOwner returns the database of the code that uses a named lock, or else of the session,
-// if that has its own named locks. Otherwise it returns nil.
+// NamedLockOwner returns the first database that has its own named locks, among those of the code
+// that uses a lock, of the code that has called it, and of the session. It may return nil.
 func (r *Router) NamedLockOwner(snap *discovery.Snapshot, databaseOfCode string) *discovery.Database {
 	if snap.VSchema == nil {
 		return nil
 	}
 	// The code of such a database must exclude itself for any caller. Other code must exclude the
 	// sessions of its caller's database.
-	for _, name := range []string{databaseOfCode, cmp.Or(r.ClientScope, r.Scope).Database} {
+	callChain := append(slices.Clone(r.OuterDatabases), r.Scope.Database, databaseOfCode)
+	for _, name := range slices.Backward(callChain) {
 		if db := snap.VSchema.Database(name); db != nil && db.OwnNamedLocks {
 			return snap.Databases[name]
 		}

@@ -291,10 +291,10 @@ func (h codeHost) FindDefiner(definer string) *users.Account {
 // UseDatabase implements stored.Session.
 func (h codeHost) UseDatabase(name string) (restore func()) {
 	r := &h.s.back.Route
-	outer, client := r.Scope, r.ClientScope
-	r.ClientScope = cmp.Or(client, outer)
+	outer, depth := r.Scope, len(r.OuterDatabases)
+	r.OuterDatabases = append(r.OuterDatabases, outer.Database)
 	r.Scope = h.s.shared.Scopes.Intern(route.Scope{Database: name, Type: outer.Type})
-	return func() { r.Scope, r.ClientScope = outer, client }
+	return func() { r.Scope, r.OuterDatabases = outer, r.OuterDatabases[:depth] }
 }
 
 // Catalog implements stored.Session.

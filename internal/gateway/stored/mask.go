@@ -54,6 +54,9 @@ var safeNumbers = []uint16{
 // known to be safe. That must precede the handlers, which often pass a message on to the caller.
 func (r *Runner) runMasked(step Step) Outcome {
 	out := r.session.RunStep(step)
+	if out.Err != nil && out.Plan != nil {
+		out.Err = r.back.CheckDenial(out.Plan, out.Err)
+	}
 	hasConditions := out.Err != nil || out.OK.Warnings > 0
 	if r.userChanges == 0 || !hasConditions {
 		return out

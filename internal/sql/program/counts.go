@@ -108,11 +108,12 @@ func isWrite(code parse.Cursor) bool {
 
 // countFlow follows the counts that are still the caller's along all paths through a body. The set
 // only shrinks along a path, so the first round of a loop covers all later ones.
+//
+// It assumes that all statements succeed, and does not enter handlers. After a condition,
+// ROW_COUNT() describes the statement that has raised it, and FOUND_ROWS() is undefined.
 type countFlow struct {
 	mode parse.Mode
 	read Counts
-	// survivesQueries is FoundRows where the code goes on after a failed query, and otherwise 0.
-	survivesQueries Counts
 	// atLeave has the inherited counts at the LEAVE statements of each block or loop.
 	atLeave map[Stmt]Counts
 }
@@ -125,7 +126,11 @@ func (f *countFlow) after(s Stmt, inherited Counts) Counts {
 			inherited = f.after(next, inherited)
 		}
 	case *Block:
-		return f.afterBlock(x, inherited)
+		for _, d := range x.Declarations {
+			f.evaluate(d.Default, inherited)
+		}
+		inherited = f.after(x.Body, inherited)
+		return inherited | f.atLeave[x]
 	case *If:
 		return f.afterBranches(x, inherited)
 	case *Loop:
@@ -145,47 +150,19 @@ func (f *countFlow) after(s Stmt, inherited Counts) Counts {
 		f.evaluate(x.Value, inherited)
 	case *Open:
 		f.evaluate(x.Cursor.Query, inherited)
-		return f.without(inherited, FoundRows)
+		return inherited &^ FoundRows
 	case *SelectInto:
 		f.evaluate(x.Query, inherited)
-		return f.without(inherited, allCounts)
+		return 0
 	case *GetDiagnostics:
 		if slices.ContainsFunc(x.Items, func(item DiagnosticsItem) bool { return item.Name == "ROW_COUNT" }) {
 			f.read |= inherited & RowCount
 		}
 	case *Plain:
 		f.evaluate(x.SQL, inherited)
-		return f.without(inherited, f.replacedBy(x.SQL))
+		return inherited &^ f.replacedBy(x.SQL)
 	}
 	return inherited
-}
-
-// without returns what remains of inherited after a statement that replaces counts if it succeeds.
-func (f *countFlow) without(inherited, replaced Counts) Counts {
-	return inherited &^ (replaced &^ f.survivesQueries)
-}
-
-// continuesAfterError is false for an EXIT handler, and for one that only waits for the last row.
-func continuesAfterError(h *Handler) bool {
-	mayBeError := func(m Match) bool { return m.Class != NotFound && m.State != "02000" }
-	return !h.Exits && slices.ContainsFunc(h.Conditions, mayBeError)
-}
-
-func (f *countFlow) afterBlock(x *Block, inherited Counts) Counts {
-	for _, d := range x.Declarations {
-		f.evaluate(d.Default, inherited)
-	}
-	outer := f.survivesQueries
-	if slices.ContainsFunc(x.Handlers, continuesAfterError) {
-		f.survivesQueries = FoundRows
-	}
-	remaining := f.after(x.Body, inherited)
-	f.survivesQueries = outer
-	for _, h := range x.Handlers {
-		// Any statement can start a handler, even the first. Its condition replaces the row count.
-		remaining |= f.after(h.Body, inherited&^RowCount)
-	}
-	return remaining | f.atLeave[x]
 }
 
 func (f *countFlow) afterBranches(x *If, inherited Counts) (remaining Counts) {

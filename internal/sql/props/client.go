@@ -79,6 +79,8 @@ func (f *finder) checkCode(body source, code parse.Cursor, settings []string) {
 	if body.mayInherit(code, program.FoundRows) {
 		f.effects.NeedsFoundRows = true
 	}
+	f.hasHandlers = f.hasHandlers || code.Has("HANDLER")
+	f.readsFoundRows = f.readsFoundRows || program.NamedCounts(code)&program.FoundRows != 0
 	if name := ClientFunction(body.text, body.mode); name != "" {
 		f.needGateway(name+"() in stored code that a server runs", "create that code again through a gateway")
 	}
@@ -91,16 +93,20 @@ func (f *finder) checkCode(body source, code parse.Cursor, settings []string) {
 	}
 }
 
-// checkFoundRows examines the procedure or compound statement that the client has called. If any
-// code has SQL_CALC_FOUND_ROWS, the session takes FOUND_ROWS() from the connection afterward.
-// Unless a query is sure to run, the connection must therefore start with the client's count.
-func (f *finder) checkFoundRows() {
-	if f.called == nil || !f.effects.CalcsFoundRows {
-		return
+// mayShowFoundRows returns Effects.MayShowFoundRows, once all code has been examined.
+func (f *finder) mayShowFoundRows() bool {
+	// If the code has SQL_CALC_FOUND_ROWS, the session takes the count from the connection after
+	// a call.
+	isTaken := f.called != nil && f.effects.CalcsFoundRows
+	followsFailedQuery := f.hasHandlers && (f.readsFoundRows || isTaken)
+	if f.effects.NeedsFoundRows || followsFailedQuery {
+		return true
 	}
-	if _, kept := program.InheritedCounts(f.called.text, f.called.mode); kept&program.FoundRows != 0 {
-		f.effects.NeedsFoundRows = true
+	if !isTaken {
+		return false
 	}
+	_, kept := program.InheritedCounts(f.called.text, f.called.mode)
+	return kept&program.FoundRows != 0
 }
 
 // checkView examines the query of a view of db.

@@ -24,13 +24,16 @@ type Effects struct {
 	TempTables   bool     // stored code creates temporary tables, or HANDLER opens a table
 	Dynamic      bool     // stored code is hidden or builds SQL, so it may use any user variable
 	ReadsAll     bool     // an XPath expression may read any user variable
-	// LockDatabases has the databases of the code that uses named locks, in their own letter case.
-	// A compound statement without a database has "".
+	// LockDatabases has the databases of all stored code if Locks is true, because code also takes
+	// locks through what it calls. They keep their letter case. A compound statement can have "".
 	LockDatabases []string
 	// CalcsFoundRows is true if stored code has SQL_CALC_FOUND_ROWS.
 	CalcsFoundRows bool
-	// NeedsFoundRows is true if the connection must have the client's FOUND_ROWS().
+	// NeedsFoundRows is true if stored code or a view may read the client's FOUND_ROWS().
 	NeedsFoundRows bool
+	// MayShowFoundRows is also true if the connection's earlier count can show only where the
+	// manuals leave the value undefined, as after a failed query. It must not be another client's.
+	MayShowFoundRows bool
 	// MayAddColumn is true on MariaDB if stored code builds SQL that may add a column to a table.
 	MayAddColumn bool
 	// ReachesHidden is true if stored code may use a variable whose name starts with HiddenPrefix.

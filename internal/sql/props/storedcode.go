@@ -20,6 +20,10 @@ type finder struct {
 	gatewayOnly GatewayOnly
 	// called is the procedure of the client's CALL, or its compound statement. It may be nil.
 	called *source
+	// These are true if any of the code has a handler, or calls FOUND_ROWS().
+	hasHandlers, readsFoundRows bool
+	// databases has the names of those that the code belongs to, and "" if some has none.
+	databases []string
 
 	effects  Effects
 	primary  bool // see needsPrimary
@@ -92,10 +96,13 @@ func (f *finder) result() *Effects {
 			f.addBody(f.literals[i].database, f.literals[i].text, "", nil)
 		}
 	}
-	f.checkFoundRows()
+	f.effects.MayShowFoundRows = f.mayShowFoundRows()
+	if f.effects.Locks {
+		f.effects.LockDatabases = f.databases
+	}
 	readsState := f.effects.InsertID || len(f.effects.Variables) > 0 || f.effects.ReadsAll
 	readsState = readsState || f.effects.ReachesHidden || len(f.effects.Prepared) > 0
-	readsState = readsState || f.effects.NeedsFoundRows
+	readsState = readsState || f.effects.MayShowFoundRows
 	needsAttention := f.effects.Unavailable != "" || len(f.effects.DDL) > 0
 	// Nil lets the session forward the statement without copying any state.
 	if !readsState && !f.effects.Changes() && !needsAttention {
@@ -238,6 +245,7 @@ func (f *finder) addSettings(code parse.Cursor, params []catalog.Param) []string
 // is false for the client's own statement, whose locks and temporary tables the session tracks.
 func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored bool) {
 	if stored {
+		f.addDatabase(db)
 		refusal, gatewayOnly := f.effects.Unavailable, f.gatewayOnly
 		f.addQualified(db, code, write)
 		if f.mode.MariaDB && SetsPassword(code) {
@@ -282,9 +290,6 @@ func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored boo
 		}
 		if stored {
 			e.addResources(code, i)
-			if Function(x.Word).Is(NamedLock) {
-				e.addLockIn(db)
-			}
 			if kind := kindOfDDL(code[i:]); kind != "" && previous != "SHOW" {
 				e.DDL = append(e.DDL, kind)
 			}
@@ -332,21 +337,21 @@ func precededInStatement(code parse.Cursor, i int, word string) bool {
 	return false
 }
 
-// addLockIn records that code of db, which may be nil, uses a named lock.
-func (s *Effects) addLockIn(db *catalog.Database) {
+// addDatabase records that some of the code belongs to db, which may be nil.
+func (f *finder) addDatabase(db *catalog.Database) {
 	name := ""
 	if db != nil {
 		name = db.Name
 	}
-	s.Locks = true
-	if !slices.Contains(s.LockDatabases, name) {
-		s.LockDatabases = append(s.LockDatabases, name)
+	if !slices.Contains(f.databases, name) {
+		f.databases = append(f.databases, name)
 	}
 }
 
 // addResources records state that cannot be copied between connections.
 func (s *Effects) addResources(code parse.Cursor, i int) {
 	word := code[i].Word
+	s.Locks = s.Locks || Function(word).Is(NamedLock)
 	switch word {
 	case "GET_LOCK":
 		// The name goes into a query, so it must mean the same in any sql_mode and character set.
