@@ -114,9 +114,9 @@ func (b *fixture) ownNamedLocks(t *testing.T) {
 	}
 	expectAll(t, holder, "CREATE PROCEDURE take() SET @got = GET_LOCK('nightly', 0)")
 	expectAll(t, connect(t, b.addr, ""), "CALL own.take()", "SELECT @got => 0")
-	expectAll(t, connect(t, b.addr, "ta"), "CREATE PROCEDURE take() SET @got = GET_LOCK('nightly', 0)")
-	defer expectAll(t, connect(t, b.addr, "ta"), "DROP PROCEDURE take")
-	expectAll(t, holder, "CREATE PROCEDURE delegate() CALL ta.take()")
+	b.addDatabase(t, "helper", "shop", 0x90, `{"sharded": false}`)
+	expectAll(t, connect(t, b.addr, "helper"), "CREATE PROCEDURE take() SET @got = GET_LOCK('nightly', 0)")
+	expectAll(t, holder, "CREATE PROCEDURE delegate() CALL helper.take()")
 	// A procedure without tables can run on the shard that has the other locks of its caller.
 	for _, caller := range []string{"ta", "tb"} {
 		expectAll(t, connect(t, b.addr, caller), "CALL own.take()", "SELECT @got => 0",
