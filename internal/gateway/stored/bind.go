@@ -72,6 +72,11 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 			return nil, err
 		}
 		d = r.inContext(d, s, ref.Span, env.showsItems)
+		// In a filter, MySQL compares a column with all digits of a variable, whatever its scale.
+		isComparedExactly := hasFixedScale(d.typ) && !r.mariaDB && ref.Use == program.Compared
+		if isComparedExactly && isInFilter(s.Tree, ref.Span) {
+			d.typ = typeNamed("double")
+		}
 		place, err := r.placeOf(d, s, ref, env)
 		if err != nil {
 			return nil, err
@@ -121,7 +126,7 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 	}
 	rewrite.KeepNames(&edits, s.Tree, s.Text, changed, r.back.Mode)
 	if locksReads {
-		addSharedLocks(&edits, s.Tree)
+		addSharedLocks(&edits, s.Tree, r.back.Mode)
 	}
 	if env.database != nil {
 		useClientName(&edits, s.Text, r.back.Mode, env.database)
@@ -281,13 +286,17 @@ func parentOf(tree parse.Statement, at parse.Span) (parent parse.Node) {
 }
 
 // inContext returns the bytes of a BIT where a server reads it as a string. No literal is both
-// those and a number. Likewise it returns a FLOAT as a DOUBLE where that becomes an integer, and a
+// those and a number. Likewise it returns a FLOAT as a DOUBLE where only its number matters, and a
 // long DOUBLE as its text.
 func (r *Runner) inContext(d datum, s *program.SQL, at parse.Span, showsItems bool) datum {
+	if hasFixedScale(d.typ) && !d.isNull() && r.printsNumber(s, at) {
+		return datum{data: fmt.Appendf(nil, "CONCAT('%s')", d.textWithScale())}
+	}
 	if text := d.longDoubleText(r.mariaDB); text != nil && r.printsNumber(s, at) {
 		return datum{data: fmt.Appendf(nil, "CONCAT('%s')", text)}
 	}
-	if d.typ != nil && d.typ.Kind == value.KindFloat && r.isReadAsInteger(s, at) {
+	isRounded := d.typ != nil && d.typ.Kind == value.KindFloat && r.isReadAsInteger(s, at)
+	if isRounded || hasFixedScale(d.typ) && r.isComputedIntoNumber(s, at) {
 		return datum{typ: typeNamed("double"), data: d.data}
 	}
 	// For a zero month or day MySQL returns NULL, and would also warn if the date were a string.
@@ -522,7 +531,7 @@ func visibleColumns(def *catalog.Table) (positions []int) {
 }
 
 // addSharedLocks makes each SELECT that reads a table lock its rows, unless it does so already.
-func addSharedLocks(edits *parse.Edits, tree parse.Statement) {
+func addSharedLocks(edits *parse.Edits, tree parse.Statement, mode parse.Mode) {
 	needsParentheses := map[parse.Node]bool{}
 	parse.Walk(tree, func(n parse.Node) bool {
 		switch x := n.(type) {
@@ -533,14 +542,15 @@ func addSharedLocks(edits *parse.Edits, tree parse.Statement) {
 			if x.With != nil && x.With.Recursive {
 				return false
 			}
-			if len(x.From) == 0 || x.Lock != nil {
+			clause := semantics.SharedLockClause(x, mode)
+			if clause == "" || x.Lock != nil {
 				break
 			}
 			if needsParentheses[x] {
 				edits.Insert(x.Start, "(")
-				edits.Insert(x.End, " LOCK IN SHARE MODE)")
+				edits.Insert(x.End, clause+")")
 			} else {
-				edits.Insert(x.End, " LOCK IN SHARE MODE")
+				edits.Insert(x.End, clause)
 			}
 		}
 		return true

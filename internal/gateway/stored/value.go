@@ -236,6 +236,7 @@ func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber, mariaD
 	mayBecomeText := !asNumber && use != program.Compared
 	copiesField := use == program.Stored && d.isField
 	storesInLongString := copiesField && column != nil && maxBytes(column) >= 0
+	isExactAsLiteral := use == program.Stored || use == program.Compared && column != nil && column.SQL == t.SQL
 	isYearZero := t.Kind == value.KindYear && strings.Trim(text, "0") == ""
 	switch {
 	case t.Zerofill && mayBecomeText && !d.isNull():
@@ -246,20 +247,25 @@ func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber, mariaD
 		// string.
 	case t.Kind == value.KindBit && storesInLongString:
 		return d.bits(), nil
-	case isFloating(t) && strings.Contains(t.SQL, ",") && mayBecomeText: // it is printed with its scale
-		return fmt.Sprintf("ROUND(CAST(%s AS DOUBLE), %d)", text, t.Scale), nil
+	case hasFixedScale(t) && !isExactAsLiteral:
+		return d.withFixedScale(), nil
+	case hasFixedScale(t) && storesInLongString:
+		return "'" + d.textWithScale() + "'", nil
 	case storesInLongString && d.longDoubleText(mariaDB) != nil:
 		return "'" + string(d.longDoubleText(mariaDB)) + "'", nil
 	case t.Kind == value.KindFloat && storesInLongString:
 		return "CONCAT(CAST(" + text + " AS FLOAT))", nil
-	case t.Kind == value.KindFloat && (mayBecomeText || d.isNull()): // it is printed with six digits
+	// Where MySQL converts a CAST of NULL to a date, it warns as if the value were zero.
+	case t.Kind == value.KindFloat && d.isNull():
+		return "IF(FALSE, CAST(0 AS FLOAT), NULL)", nil
+	case t.Kind == value.KindFloat && mayBecomeText: // it is printed with six digits
 		return "CAST(" + text + " AS FLOAT)", nil
 	case isPlain:
 		return text, nil
 	case isFloating(t) && !d.isNull(): // where MySQL needs an integer, it would truncate a CAST
 		return "(" + text + ")", nil
 	case isFloating(t):
-		return "CAST(" + text + " AS DOUBLE)", nil
+		return "IF(FALSE, 0e0, NULL)", nil
 	case t.Kind == value.KindDecimal:
 		return fmt.Sprintf("CAST(%s AS DECIMAL(%d, %d))", text, cmp.Or(t.Length, 65), t.Scale), nil
 	case t.Kind == value.KindInt && !t.Unsigned:

@@ -1233,3 +1233,44 @@ CREATE PROCEDURE lt_since(who int, since datetime) BEGIN SET who = who + (SELECT
   INSERT INTO lt_log VALUES (who, JSON_OBJECT('t', TIMEDIFF('2024-01-05 00:00:00', since))); END
 CALL lt_since(500, '2024-01-04 00:00:00')
 @mysql @refused CALL lt_since(600, '2024-01-01 00:00:00')
+
+@section a floating NULL as a date
+CREATE TABLE fn (id int PRIMARY KEY, f float) /*!999999 SHARD BY (id) */
+CREATE PROCEDURE fn_next(f float, d double, scaled double(6, 2)) BEGIN DECLARE n int; DECLARE day datetime;
+  DECLARE CONTINUE HANDLER FOR SQLWARNING, SQLEXCEPTION SELECT 'handled'; SELECT COUNT(*) INTO n FROM fn;
+  SET day = f + INTERVAL 1 DAY; SET day = d + INTERVAL 1 DAY; SET day = scaled + INTERVAL 1 DAY;
+  INSERT INTO fn VALUES (n, f); SELECT day, IFNULL(f, 1 / 3), IFNULL(d, 1 / 3), IFNULL(scaled, 1 / 3), f <=> NULL; END
+CALL fn_next(NULL, NULL, NULL)
+
+@section FLOAT and DOUBLE with a scale
+CREATE TABLE sk (id int PRIMARY KEY, f float(8,2), d double(8,2)) /*!999999 SHARD BY (id) */
+CREATE TABLE sk_log (id int, step int, v varchar(200), t text, x double, PRIMARY KEY (id, step))
+CREATE TABLE sk_total (id int PRIMARY KEY, f float(8,2), d double(8,2), c decimal(8,2), s varchar(40)) /*!999999 SHARD BY (id) */
+INSERT INTO sk_total VALUES (1, 0.1, 0.1, 0.1, ''), (4, 0.1, 0.1, 0.1, ''), (6, 2, 2, 2, '')
+CREATE TRIGGER sk_added AFTER INSERT ON sk FOR EACH ROW INSERT INTO sk_log VALUES
+  (NEW.id, 1, CONCAT(NEW.f, ' ', NEW.d), IFNULL(NEW.d, 'none'), NEW.f), (NEW.id, 2, NEW.f, NEW.f, NEW.d / 3),
+  (NEW.id, 3, CONCAT(NEW.d + 1, ' ', NEW.f * 2, ' ', NEW.d / 3), JSON_OBJECT('f', NEW.f), IFNULL(NEW.f, 1 / 3)),
+  (NEW.id, 4, CAST(NEW.f AS CHAR), NEW.f = 0.1, NEW.d * 3 = 0.3)
+INSERT INTO sk VALUES (1, 1.5, 1.5), (4, 0.1, 0.1), (5, NULL, NULL)
+CREATE TRIGGER sk_changed AFTER UPDATE ON sk FOR EACH ROW BEGIN
+  UPDATE sk_total SET f = f + NEW.f - OLD.f, s = CONCAT(NEW.f) WHERE id = NEW.id + 3;
+  UPDATE sk_total SET s = CONCAT(s, NEW.d) WHERE c = NEW.f; UPDATE sk_total SET d = d + NEW.d;
+  DELETE FROM sk_total WHERE d > NEW.d * 1000; END
+UPDATE sk SET f = 0.1, d = 0.3 ORDER BY id
+CREATE FUNCTION sk_plus(x float(6,2)) RETURNS float(6,2) READS SQL DATA RETURN x + (SELECT COUNT(*) FROM sk)
+SELECT id, CONCAT(sk_plus(f)), sk_plus(0.1) = 3.1, sk_plus(f) / 3 FROM sk ORDER BY id
+CREATE PROCEDURE sk_shown(f float(6,2)) BEGIN DECLARE t varchar(30); SELECT COUNT(*) INTO t FROM sk; SET t = f;
+  SELECT t, f, f + 1, f / 3, -f, SUM(c = f) FROM sk_total; SET t = f * 2; SELECT t; END
+CALL sk_shown(0.1)
+
+@section JSON_TABLE beside locks
+CREATE TABLE jl (id int PRIMARY KEY, n int) /*!999999 SHARD BY (id) */
+CREATE TABLE jl_pick (id int PRIMARY KEY)
+INSERT INTO jl VALUES (1, 0), (2, 0), (4, 0), (6, 0)
+INSERT INTO jl_pick VALUES (1), (4)
+UPDATE jl SET n = 1 WHERE id IN (SELECT p.id FROM jl_pick p JOIN JSON_TABLE('[1, 4, 6]', '$[*]' COLUMNS (v int PATH '$')) j ON j.v = p.id)
+DELETE FROM jl WHERE id IN (SELECT v FROM JSON_TABLE('[2]', '$[*]' COLUMNS (v int PATH '$')) j)
+DELETE jl FROM jl JOIN JSON_TABLE('[6]', '$[*]' COLUMNS (v int PATH '$')) j ON j.v = jl.id
+CREATE PROCEDURE jl_count() BEGIN DECLARE n int;
+  SET n = (SELECT COUNT(*) FROM jl, JSON_TABLE('[1, 2]', '$[*]' COLUMNS (v int PATH '$')) j); SELECT n; END
+CALL jl_count()

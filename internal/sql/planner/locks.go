@@ -640,6 +640,19 @@ func (d *dmlPlanner) readOnlyTables() (names []string) {
 // writeLockClause returns the locking clause of Modify.Select. As on one server, the tables that
 // are only read get shared locks.
 func (d *dmlPlanner) writeLockClause() string {
+	var tables []string
+	hasFunction := false
+	for _, s := range d.Root.Block.Sources {
+		switch s.Node.(type) {
+		case *parse.TableFunc:
+			hasFunction = true
+		case *parse.TableRef:
+			tables = append(tables, value.Ident(s.Name))
+		}
+	}
+	if hasFunction && !d.b.env.Mode.MariaDB { // MySQL rejects a clause that includes a JSON_TABLE
+		return " FOR UPDATE OF " + strings.Join(tables, ", ")
+	}
 	readOnly := d.readOnlyTables()
 	// MariaDB has no OF. There, gatherer.lockClause gives whole routes a shared lock.
 	if len(readOnly) == 0 || d.b.env.Mode.MariaDB {

@@ -421,10 +421,11 @@ func lockNested(ed *editor, root parse.Node) {
 			isArm[x.Right] = true
 		case *parse.SelectStmt:
 			// The caller locks the root, a client's own clause stays, and SELECT 1 reads nothing.
-			if n == root || x.Lock != nil || len(x.From) == 0 {
+			clause := semantics.SharedLockClause(x, ed.b.env.Mode)
+			if n == root || x.Lock != nil || clause == "" {
 				break
 			}
-			ed.insert(x.End, " LOCK IN SHARE MODE")
+			ed.insert(x.End, clause)
 			if isArm[x] { // an arm of UNION can have a locking clause only in parentheses
 				ed.insert(x.Start, "(")
 				ed.insert(x.End, ")")

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"slices"
 	"strconv"
+	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/effort"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -392,4 +394,30 @@ func aggregateOwner(f *parse.FuncCall, sc *scope) *Block {
 		}
 	}
 	return cmp.Or(nearest, sc.block)
+}
+
+// SharedLockClause returns the clause, with a leading space, that makes a SELECT lock the rows of
+// its tables in share mode. It returns "" if the SELECT has nothing to lock.
+func SharedLockClause(x *parse.SelectStmt, mode parse.Mode) string {
+	var names []string
+	hasFunction := false
+	for _, from := range x.From {
+		parse.Walk(from, func(n parse.Node) bool {
+			switch table := n.(type) {
+			case *parse.TableFunc:
+				hasFunction = true
+			case *parse.TableRef:
+				names = append(names, value.Ident(cmp.Or(table.Alias.Name, table.Table.Name.Name)))
+			}
+			_, isNested := n.(parse.Query)
+			return !isNested
+		})
+	}
+	switch {
+	case len(x.From) == 0, hasFunction && len(names) == 0:
+		return ""
+	case hasFunction && !mode.MariaDB: // MySQL rejects a clause that includes a JSON_TABLE
+		return " FOR SHARE OF " + strings.Join(names, ", ")
+	}
+	return " LOCK IN SHARE MODE"
 }

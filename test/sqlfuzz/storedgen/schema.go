@@ -62,6 +62,8 @@ func dataTypes(isMariaDB bool) []*dataType {
 		{"DECIMAL(6,2)", fraction, list("0|1.5|-2.25|9999.99|3"), list("1.005|10000|'1.2x'|1e-1")},
 		{"DECIMAL(24,10)", fraction, list("0|0.0000000001|-12345678901234.5|2"), list("1/3|1e20")},
 		{"FLOAT", fraction, list("0|0.1|-1.5|16777217|1.2345678|3e20"), list("1e39|'x'")},
+		{"FLOAT(7,2)", fraction, list("0|0.1|-1.5|12345.67|4"), list("1e6|0.125|'x'")},
+		{"DOUBLE(9,3)", fraction, list("0|0.1|-2.5|0.001|4"), list("1e7|1/3")},
 		{"DOUBLE", fraction, list("0|0.1|-2.5|1e100|0.30000000000000004|4"), list("'1e'|1/3")},
 		{"CHAR(5) CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci", text, words, oddWords},
 		{"VARCHAR(6)", text, words, oddWords},
