@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os/exec"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -150,7 +151,9 @@ func (m modes) areExcludedBy(others modes) bool {
 // error that invites a retry is no refusal, because cutovers and busy servers cause those.
 func refusalCode(err error) (_ errcode.Code, isRefused bool) {
 	exit, exited := errors.AsType[*exec.ExitError](err)
-	code := codeIn(err.Error())
+	// A command's output has the errors of steps that it has retried, before the one that ends it.
+	message := err.Error()
+	code := codeIn(message[strings.LastIndex(message, "\npelorus: ")+1:])
 	info, isKnown := errcode.Lookup(code)
 	switch {
 	case isKnown && info.Retry && !slices.Contains(conflictCodes, code):

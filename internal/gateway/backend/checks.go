@@ -14,11 +14,13 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 	"unicode"
 
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/spill"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -140,7 +142,7 @@ func (b *Backend) completeLogs(participants []*ShardSession) error {
 }
 
 // saveChecks adds the digests of p's rows to its log. If they cannot be read, the transaction still
-// commits, and its record says that it is unchecked. An error means that p has been rolled back.
+// commits, and its record says that it is unchecked. After an error, it must be rolled back.
 func (b *Backend) saveChecks(p *ShardSession) (err error) {
 	defer func() { // outside the session's goroutine, a panic would end the gateway
 		if v := recover(); v != nil {
@@ -165,7 +167,9 @@ func (b *Backend) saveChecks(p *ShardSession) (err error) {
 	if err == nil {
 		err = r.runQueued()
 	}
-	if r.hasLostTxn.Load() {
+	// An unchecked record is acceptable only because a participant rarely fails during a commit.
+	// A server that turns connections away is about to end the participant's too.
+	if r.hasLostTxn.Load() || isTurnedAway(err) {
 		return errcode.Wrap(errcode.PrepareFailed, err, p.name())
 	}
 	if err != nil {
@@ -184,6 +188,12 @@ func (b *Backend) saveChecks(p *ShardSession) (err error) {
 		p.appendRedo(redo.Statement{Kind: kind, Database: parent.DBName, SQL: []byte(parent.Table)})
 	}
 	return nil
+}
+
+// isTurnedAway reports whether a query has failed because its server is fenced or stopping.
+func isTurnedAway(err error) bool {
+	_, isAnswered := errors.AsType[*wire.MySQLError](err)
+	return isAnswered && route.IsUnreachable(err) || errors.Is(err, syscall.ECONNREFUSED)
 }
 
 // rowReader implements keyed.Reader for the transaction on p.
