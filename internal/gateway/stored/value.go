@@ -236,7 +236,8 @@ func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber, mariaD
 	mayBecomeText := !asNumber && use != program.Compared
 	copiesField := use == program.Stored && d.isField
 	storesInLongString := copiesField && column != nil && maxBytes(column) >= 0
-	isExactAsLiteral := use == program.Stored || use == program.Compared && column != nil && column.SQL == t.SQL
+	isComparedWithOwnType := use == program.Compared && column != nil && column.SQL == t.SQL
+	isExactAsLiteral := use == program.Stored || isComparedWithOwnType
 	isYearZero := t.Kind == value.KindYear && strings.Trim(text, "0") == ""
 	switch {
 	case t.Zerofill && mayBecomeText && !d.isNull():
