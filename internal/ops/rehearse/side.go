@@ -109,7 +109,16 @@ func (s *Service) planWorkflow(ctx context.Context, id string) (*rehearsalv1.Reh
 		return nil, err
 	}
 	defer sessions.Close()
-	return rec, checkCopied(ctx, sessions)
+	stale, err := sessions.Staleness(ctx)
+	if err != nil {
+		return nil, err
+	}
+	// Only the first copy is in the way. A client's DDL can make a table stale at any time, and
+	// catchUp confirms no mismatch until that table has been copied again.
+	if stale.Copying {
+		return nil, refuseIncompleteCopy(id)
+	}
+	return rec, nil
 }
 
 // chooseStandIns picks a replica of each new shard. The primary of a shard that does not serve
@@ -145,10 +154,13 @@ func checkCopied(ctx context.Context, sessions *movement.Sessions) error {
 		return err
 	}
 	if stale.Copying || len(stale.Suspended)+len(stale.Recopying) > 0 {
-		id := sessions.Movement.GetWorkflow()
-		return errcode.Refused("not all rows of %s are copied yet; see \"pelorus workflow streams %s\"", id, id)
+		return refuseIncompleteCopy(sessions.Movement.GetWorkflow())
 	}
 	return nil
+}
+
+func refuseIncompleteCopy(id string) error {
+	return errcode.Refused("not all rows of %s are copied yet; see \"pelorus workflow streams %s\"", id, id)
 }
 
 // errSideGone means that the workflow of a rehearsal has switched its traffic or has ended.

@@ -12,9 +12,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
+	"github.com/pelorusdb/pelorus/internal/insight/rehearsal"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
@@ -62,6 +64,29 @@ func (f fixture) onServers(list []devcluster.Process, statement string) {
 	}
 }
 
+// connect opens a session of the server's administrator, and runs some statements in it.
+func (f fixture) connect(process devcluster.Process, statements ...string) *client.Conn {
+	f.t.Helper()
+	creds, err := credentials.Load(filepath.Join(f.Dir, "credentials.yaml"))
+	must(f.t, err)
+	server, err := tally.Managed(f.t.Context(), process.Tablet, client.Config{
+		Addr: fmt.Sprint("127.0.0.1:", process.Port), User: creds.DBA.User,
+		Password: creds.DBA.On(process).Secret(),
+	})
+	if errors.Is(err, tally.ErrNeedsRoot) {
+		f.t.Skip(err)
+	}
+	must(f.t, err)
+	conn, err := client.Dial(f.t.Context(), server.Login)
+	must(f.t, err)
+	f.t.Cleanup(func() { conn.Close() })
+	for _, statement := range statements {
+		_, err := conn.Exec(f.t.Context(), statement)
+		must(f.t, err)
+	}
+	return conn
+}
+
 func (f fixture) wantRefused(words string, args ...string) {
 	f.t.Helper()
 	if out, err := f.Try(args...); err == nil || !strings.Contains(out+err.Error(), words) {
@@ -88,6 +113,7 @@ func TestRehearsal(t *testing.T) {
 			f.Pelorus("local", "add-shards", "shop", "-80,80-", "--replicas=1", "--dir", f.Dir)
 			f.Pelorus("reshard", "create", "shop.split", "--source-shards=-", "--target-shards=-80,80-", "--wait")
 			f.run("lag", fixture.lag)
+			f.run("recopy", fixture.recopy)
 			f.run("reshard", fixture.reshard)
 		})
 	}
@@ -134,27 +160,13 @@ func (f fixture) tablets() {
 func (f fixture) log() {
 	primary := f.servers("primary", "-")
 	r := f.rehearsal("tablet", "rehearse", f.servers("replica", "-")[0].Tablet)
-	creds, err := credentials.Load(filepath.Join(f.Dir, "credentials.yaml"))
-	must(f.t, err)
-	server, err := tally.Managed(f.t.Context(), "primary", client.Config{
-		Addr: fmt.Sprint("127.0.0.1:", primary[0].Port), User: creds.DBA.User,
-		Password: creds.DBA.On(primary[0]).Secret(),
-	})
-	if errors.Is(err, tally.ErrNeedsRoot) {
-		f.t.Skip(err)
-	}
-	must(f.t, err)
-	conn, err := client.Dial(f.t.Context(), server.Login)
-	must(f.t, err)
-	defer conn.Close()
+	conn := f.connect(primary[0])
 	for _, kind := range []string{"general_log", "slow_query_log"} {
 		file := filepath.Join(servers.TempDir(f.t), kind+".log")
 		_, err := conn.Exec(f.t.Context(), fmt.Sprintf("SET GLOBAL %s_file = '%s', GLOBAL %s = 1", kind, file, kind))
 		must(f.t, err)
 		// On MariaDB, only later sessions write to the slow log.
-		logged, err := client.Dial(f.t.Context(), server.Login)
-		must(f.t, err)
-		defer logged.Close()
+		logged := f.connect(primary[0])
 		for _, statement := range []string{
 			"SET SESSION long_query_time = 0",
 			"USE shop",
@@ -192,18 +204,56 @@ func (f fixture) lag() {
 	_, err := f.db.Exec("UPDATE buyer SET name = 'renamed' WHERE id = 9")
 	must(f.t, err)
 	storefront.Repeat(f.t, f.db, "SELECT name FROM buyer WHERE id = 9")
-	f.WaitFor("the mismatches", func() error {
-		if totals := r.Totals(); totals.GetUnconfirmed() != 7 {
-			return fmt.Errorf("the totals are %v", totals)
-		}
-		return nil
-	})
+	f.awaitTotals(r, "the mismatches", func(totals *rehearsalv1.Counts) bool { return totals.GetUnconfirmed() == 7 })
 	// A real difference would be confirmed by now.
 	must(f.t, retry.Sleep(f.t.Context(), 6*time.Second))
 	f.Pelorus("reshard", "resume", "shop.split", "--wait")
 	if res := r.Finish("--stop"); !res.GetClean() || res.GetReport().GetTotals().GetEqual() != 7 {
 		f.t.Errorf("after the streams have caught up: %v", res)
 	}
+}
+
+// recopy starts a rehearsal while a table is being copied again, as happens after a client's DDL.
+// The missing change must not count as a difference.
+func (f fixture) recopy() {
+	var blockers []*client.Conn
+	for _, target := range f.servers("primary", "-80", "80-") {
+		blockers = append(blockers, f.connect(target, "BEGIN", "UPDATE shop.buyer SET score = -1 WHERE id = 9"))
+	}
+	f.connect(f.servers("primary", "-")[0], "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+		"SET binlog_format = 'STATEMENT'", "UPDATE shop.buyer SET name = 'recopied' WHERE id = 9")
+	f.WaitFor("the recopy", func() error {
+		if out := f.Pelorus("reshard", "show", "shop.split"); !strings.Contains(out, "buyer is being copied again") {
+			return errors.New(out)
+		}
+		return nil
+	})
+	r := f.rehearsal("reshard", "rehearse", "shop.split")
+	if started := r.Start("100%"); started.GetState() != rehearsal.Running {
+		f.t.Fatalf("the rehearsal has not started: %v", started)
+	}
+	storefront.Repeat(f.t, f.db, "SELECT name FROM buyer WHERE id = 9")
+	f.awaitTotals(r, "the mismatches", func(totals *rehearsalv1.Counts) bool { return totals.GetUnconfirmed() == 7 })
+	// A real difference would be confirmed by now.
+	must(f.t, retry.Sleep(f.t.Context(), 6*time.Second))
+	for _, blocker := range blockers {
+		_, err := blocker.Exec(f.t.Context(), "ROLLBACK")
+		must(f.t, err)
+	}
+	f.awaitTotals(r, "the verdicts", func(totals *rehearsalv1.Counts) bool { return totals.GetUnconfirmed() == 0 })
+	if res := r.Finish("--stop"); !res.GetClean() || res.GetReport().GetTotals().GetEqual() != 7 {
+		f.t.Errorf("after the table has been copied: %v", res)
+	}
+}
+
+func (f fixture) awaitTotals(r storefront.Rehearsal, what string, areReached func(*rehearsalv1.Counts) bool) {
+	f.t.Helper()
+	f.WaitFor(what, func() error {
+		if totals := r.Totals(); !areReached(totals) {
+			return fmt.Errorf("the totals are %v", totals)
+		}
+		return nil
+	})
 }
 
 func (f fixture) reshard() {
