@@ -81,6 +81,19 @@ func (b *fixture) objectsOverDatabases(t *testing.T) {
 	// The trigger's server has only the empty copy of wide.u.
 	expectRejected(t, c, "CREATE TRIGGER g AFTER INSERT ON t FOR EACH ROW INSERT INTO wide.u (v) VALUES (NEW.v)",
 		1235, "--beside")
+
+	// These would lose the name of the database, and then confuse the two tables.
+	expectAll(t, c, "USE wide", "CREATE VIEW seen AS SELECT * FROM spread", "CREATE TABLE tb.seen (id int PRIMARY KEY)")
+	const isInBoth = "EXISTS (SELECT 1 FROM tb.seen WHERE tb.seen.id = wide.seen.id)"
+	for _, sql := range []string{
+		"UPDATE seen JOIN same ON same.id <> seen.id SET seen.n = 8 WHERE " + isInBoth,
+		"INSERT INTO seen VALUES (1, 0), (4, 0) ON DUPLICATE KEY UPDATE n = " + isInBoth,
+		"UPDATE spread JOIN tb.spread ON wide.spread.id = tb.spread.id SET wide.spread.n = tb.spread.n",
+	} {
+		expectRejected(t, c, sql, 1235, "an alias")
+	}
+	expectAll(t, c, "DROP VIEW seen",
+		"DROP TABLE wide.same, wide.spread, ta.same, `ta-2`.same, tb.same, tb.spread, tb.seen")
 }
 
 func (b *fixture) tenantSession(t *testing.T) {

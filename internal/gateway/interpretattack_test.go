@@ -43,6 +43,7 @@ func TestStoredCodeAttacks(t *testing.T) {
 		t.Run("distant routine", b.distantRoutineUsesItsRows)
 		t.Run("hidden variables", b.hiddenVariablesStaySecret)
 		t.Run("caller's privileges", b.definerLacksCallersPrivileges)
+		t.Run("definer's privileges", b.callerLacksDefinersPrivileges)
 		t.Run("view", b.viewKeepsItsDefiner)
 		t.Run("written view", b.writtenViewKeepsItsDefiner)
 		t.Run("each row once", b.eachRowFiresOnce)
@@ -157,7 +158,7 @@ func (b *fixture) visibleTextHasNoSecret(t *testing.T) {
 		{"1235 ", "INSERT INTO till VALUES (99, last_found())"},
 		{"1235 ", "BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; TRUNCATE blind; END"},
 		// The argument n is older than the definer's value.
-		{"", "SHOW TABLES WHERE n = 0"},
+		{"", "SHOW TABLES FROM near WHERE n = 0"},
 		{"", "IF GET_LOCK(CONCAT('job', n), 0) THEN DO RELEASE_LOCK(CONCAT('job', n)); END IF"},
 		{"", "SET @old = @@foreign_key_checks; SET foreign_key_checks = 0; SET foreign_key_checks = @old"},
 		{"", "ALTER TABLE near.migrated ADD a int; ALTER TABLE near.migrated DROP a"},
@@ -365,6 +366,31 @@ func (b *fixture) definerLacksCallersPrivileges(t *testing.T) {
 		"CALL lure('UPDATE bank.blind SET v = 1')", "CALL lure('CREATE TABLE made (id int PRIMARY KEY)')",
 		"CALL lure('SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_NAME = ''vault''') => 0",
 		"CALL lure('SELECT COUNT(*) FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = ''code''') => 0")
+}
+
+// callerLacksDefinersPrivileges runs statements under a handler that ignores all errors. Each must
+// either work as for its definer, or end the call.
+func (b *fixture) callerLacksDefinersPrivileges(t *testing.T) {
+	root := connect(t, b.addr, "bank")
+	expectAll(t, root, "CREATE TABLE counter (id int PRIMARY KEY, n int)", "INSERT INTO counter VALUES (1, 0)",
+		"CREATE TABLE mover (id int PRIMARY KEY) SHARD BY (id)", "INSERT INTO mover VALUES (1)")
+	b.newUser(t, "clerk", "EXECUTE ON bank.*", "INSERT, UPDATE ON bank.counter", "SELECT, UPDATE ON bank.mover")
+	c := b.login(t, "clerk", "bank")
+	const count = "SELECT n FROM counter => "
+	for i, test := range []struct{ outcome, body, check string }{
+		{"", "INSERT INTO counter VALUES (1, 0) ON DUPLICATE KEY UPDATE n = n + 1", count + "1"},
+		{"", "PREPARE s FROM 'UPDATE counter SET n = n + 1'; EXECUTE s", count + "2"},
+		{"1235 ", "UPDATE mover SET id = 4", "SELECT id FROM mover => 1"},
+		{"1235 ", "SHOW TABLES LIKE 'vault'; UPDATE counter SET n = FOUND_ROWS()", count + "2"},
+		{"", "SHOW COLUMNS FROM counter", count + "2"},
+	} {
+		name := fmt.Sprintf("goes_on%d()", i)
+		// The last statement makes the gateway run the procedure.
+		expectAll(t, root, "CREATE PROCEDURE "+name+" BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; "+
+			test.body+"; DELETE FROM vault WHERE pin < 0; END")
+		expectAll(t, c, test.outcome+"CALL "+name)
+		expectAll(t, root, test.check)
+	}
 }
 
 // viewKeepsItsDefiner reads views whose query the gateway puts into the statement.

@@ -254,9 +254,12 @@ func (p *programPair) define(t *testing.T, setMode, create string) programOutcom
 }
 
 func isProgramRefusal(err error) bool {
+	has := func(code errcode.Code) bool { return strings.Contains(messageOf(err), code.String()) }
+	isPlain := errno.Is(err, errno.NotSupportedYet) && strings.Contains(messageOf(err), "PLR")
+	// A refusal that a handler would have caught rolls the client's transaction back.
+	hasEndedTxn := has(errcode.TxnRolledBack) && has(errcode.Unsupported)
 	// A transaction that has written a temporary table cannot always commit on several shards.
-	return errno.Is(err, errno.NotSupportedYet) && strings.Contains(messageOf(err), "PLR") ||
-		strings.Contains(messageOf(err), errcode.NotReplayable.String())
+	return isPlain || hasEndedTxn || has(errcode.NotReplayable)
 }
 
 // messageOf returns the message of an error, including any values of rows.

@@ -44,7 +44,18 @@ func (r *Statement) NeedsDefiner(p *plan.Plan) bool {
 		return false
 	}
 	// Once the code has read what the caller may not, any statement can have such values in it.
-	return b.hasSecrets || b.mayExceedDefiner(p) || !meetsNeeds(b.account.Load().Grants, p)
+	return b.hasSecrets || b.mayExceedDefiner(p) || b.mayExceedCaller(p)
+}
+
+// mayExceedCaller reports whether p may need a privilege that the caller lacks.
+func (b *Backend) mayExceedCaller(p *plan.Plan) bool {
+	caller := b.account.Load().Grants
+	// Only a server notices that an upsert or a subquery reads a column of the table being written.
+	mayLackSelect := slices.ContainsFunc(p.Needs, func(n plan.Need) bool {
+		lacked := b.definer.Grants.OnAnyColumn(n.Database, n.Table) &^ caller.On(n.Database, n.Table)
+		return n.AnyOf&(grant.Update|grant.Delete) != 0 && lacked.Has(grant.Select)
+	})
+	return mayLackSelect || !meetsNeeds(caller, p)
 }
 
 // usesDefiner is NeedsDefiner for the statement's own plan.
@@ -173,37 +184,72 @@ func (b *Backend) admitAsCaller(p *plan.Plan) error {
 			return err
 		}
 	}
-	if b.definer == nil || p == nil || !b.mayExceedDefiner(p) {
+	if b.definer == nil || p == nil {
 		return nil
 	}
-	if b.definer.Grants.Covers(b.account.Load().Grants) {
+	if b.listsLessForCaller(p.Listing) {
+		return b.refuseForDefiner("a SHOW statement that lists objects which the caller may not see")
+	}
+	if !b.mayExceedDefiner(p) || b.definer.Grants.Covers(b.account.Load().Grants) {
 		return nil
 	}
 	return b.refuseForDefiner("a routine, a view, metadata or a write-only table in this kind of statement")
 }
 
-// CheckDenial returns a refusal if a server has denied a statement of stored code only because it
-// has run as the caller. A handler must not let the code go on without that statement. Otherwise
-// CheckDenial returns err.
-func (b *Backend) CheckDenial(p *plan.Plan, err error) error {
-	isDenied := errno.Is(err, errno.DatabaseAccessDenied, errno.TableAccessDenied, errno.ColumnAccessDenied,
-		errno.RoutineAccessDenied, errno.PrivilegeNeeded)
-	if _, isGateways := errcode.Of(err); b.definer == nil || !isDenied || isGateways {
-		return err
+// listsLessForCaller reports whether a server may leave out rows that it would show the definer.
+// listing is a plan.Plan.Listing.
+func (b *Backend) listsLessForCaller(listing *plan.Need) bool {
+	if listing == nil {
+		return false
 	}
 	caller, definer := b.account.Load().Grants, b.definer.Grants
-	_, hasOwnSteps := p.Root.(*plan.Interpret) // each of those was checked
-	// Whether a query runs as the caller also depends on the protocol; see readsBinary.
-	mayBeCallersQuery := p.Class == plan.Read && !meetsNeeds(caller, p)
-	r := &Statement{b: b, snap: b.Route.Snapshot()}
-	mayHaveRunAsCaller := mayBeCallersQuery || !r.canRunAsDefiner(p)
-	isDeniedToBoth := !meetsNeeds(definer, p) || caller.Covers(definer)
-	if hasOwnSteps || !mayHaveRunAsCaller || isDeniedToBoth {
+	if listing.Database != "" {
+		definer = definer.Within(listing.Database)
+	}
+	seesAll := caller.On(listing.Database, listing.Table)&listing.AnyOf != 0
+	return !seesAll && !caller.Covers(definer)
+}
+
+// CheckDenial returns a refusal if a server has denied a statement of stored code, and may have
+// done so only because it has run as the caller. A handler must not let the code go on without that
+// statement. Otherwise CheckDenial returns err. p is nil for a statement without a plan.
+func (b *Backend) CheckDenial(p *plan.Plan, err error) error {
+	if b.definer == nil || !IsServersDenial(err) || b.isDeniedToDefiner(p) {
 		return err
 	}
 	return errcode.New(errcode.Unsupported,
 		"DDL or another statement that only the definer may run, in stored code that a gateway runs,",
-		"grant the caller its privileges too, such as CREATE TEMPORARY TABLES, or DROP for TRUNCATE")
+		"grant the caller its privileges too, such as CREATE TEMPORARY TABLES, DROP for TRUNCATE, "+
+			"or INSERT and DELETE for a row that moves")
+}
+
+// IsServersDenial reports whether a server has found that an account lacks a privilege.
+func IsServersDenial(err error) bool {
+	_, isGateways := errcode.Of(err)
+	return !isGateways && errno.Is(err, errno.DatabaseAccessDenied, errno.TableAccessDenied,
+		errno.ColumnAccessDenied, errno.RoutineAccessDenied, errno.PrivilegeNeeded)
+}
+
+// isDeniedToDefiner reports whether the denial of p, which may be nil, is known to apply to the
+// definer too.
+func (b *Backend) isDeniedToDefiner(p *plan.Plan) bool {
+	caller, definer := b.account.Load().Grants, b.definer.Grants
+	if caller.Covers(definer) {
+		return true
+	}
+	if p == nil {
+		return false
+	}
+	_, hasOwnSteps := p.Root.(*plan.Interpret) // each of those was checked
+	definerLacksNeed := slices.ContainsFunc(p.Needs, func(n plan.Need) bool {
+		granted := definer.OnAnyColumn(n.Database, n.Table) | definer.OnAnyColumn(n.Alias.Database, n.Alias.Table)
+		return n.AnyOf != 0 && granted&n.AnyOf == 0
+	})
+	// Whether a query runs as the caller also depends on the protocol; see readsBinary.
+	mayBeCallersQuery := p.Class == plan.Read && !meetsNeeds(caller, p)
+	r := &Statement{b: b, snap: b.Route.Snapshot()}
+	hasRunAsDefiner := r.NeedsDefiner(p) && !mayBeCallersQuery
+	return hasOwnSteps || definerLacksNeed || hasRunAsDefiner
 }
 
 func (b *Backend) refuseForDefiner(what string) error {

@@ -68,6 +68,9 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		if exceedsBigint(d) && r.isReadAsInteger(s, ref.Span) {
 			return nil, refuse("a FLOAT beyond the range of BIGINT that is used as an integer")
 		}
+		if err := r.checkFixedScale(d, s, ref); err != nil {
+			return nil, err
+		}
 		if d, err = r.asJSONElement(d, s, ref.Span); err != nil {
 			return nil, err
 		}

@@ -84,10 +84,16 @@ func isFatal(err error) bool {
 	e, isOwn := errcode.Of(err)
 	if !isOwn {
 		my, fromServer := errors.AsType[*wire.MySQLError](err)
-		return !fromServer || route.IsReparentError(my)
+		return !fromServer || route.IsReparentError(my) || mayComeFromRewriting(my)
 	}
 	isRefusal := e.Errno() == errno.NotSupportedYet || e.Errno() == errno.Unknown
 	return isOutage(e) || isRefusal || hasLostTxn(e)
+}
+
+// mayComeFromRewriting reports whether a server has rejected names that the gateway may have added
+// or changed. Correct code never has these errors, so it does not rely on a handler for them.
+func mayComeFromRewriting(err *wire.MySQLError) bool {
+	return errno.Is(err, errno.AmbiguousName, errno.NonUniqueTable, errno.UnresolvedTableLock, errno.DuplicateTableLock)
 }
 
 func isOutage(e *errcode.Error) bool {

@@ -54,7 +54,7 @@ var safeNumbers = []uint16{
 // known to be safe. That must precede the handlers, which often pass a message on to the caller.
 func (r *Runner) runMasked(step Step) Outcome {
 	out := r.session.RunStep(step)
-	if out.Err != nil && out.Plan != nil {
+	if _, isSignaled := errors.AsType[*signalError](out.Err); out.Err != nil && !isSignaled {
 		out.Err = r.back.CheckDenial(out.Plan, out.Err)
 	}
 	hasConditions := out.Err != nil || out.OK.Warnings > 0

@@ -546,6 +546,12 @@ func (c *caller) variablesBefore(s *site) string {
 	return values.String()
 }
 
+// namesOtherDatabase reports whether n is a column of a table with this name in another database.
+func namesOtherDatabase(n parse.Node, database, table string) bool {
+	column, ok := n.(*parse.ColumnRef)
+	return ok && column.Table.Name.Name == table && cmp.Or(column.Table.Schema.Name, database) != database
+}
+
 // withoutViews returns a query in which derived tables replace the views that lead to functions, or
 // nil if it names none. The planner then finds the views inside those.
 func (r *Runner) withoutViews(sql []byte, tree parse.Statement, op *plan.Interpret) (_ []byte, err error) {
@@ -560,9 +566,15 @@ func (r *Runner) withoutViews(sql []byte, tree parse.Statement, op *plan.Interpr
 		if view == nil {
 			return true
 		}
+		// A derived table has no database, so it would match the columns of such a table too.
+		name := cmp.Or(ref.Alias.Name, ref.Table.Name.Name)
+		if contains(tree, func(n parse.Node) bool { return namesOtherDatabase(n, database, name) }) {
+			err = refuse("view " + name + " beside a table of the same name in another database, without an alias")
+			return false
+		}
 		var query string
 		query, err = r.queryOfView(database, view)
-		derived := "(" + query + ") AS " + value.Ident(cmp.Or(ref.Alias.Name, ref.Table.Name.Name))
+		derived := "(" + query + ") AS " + value.Ident(name)
 		if !r.mariaDB { // MariaDB has put the names of the columns into the query
 			names := make([]string, len(view.Columns))
 			for i := range view.Columns {

@@ -29,8 +29,7 @@ func (ins *inserter) findQueryColumns() (types []*catalog.Type, _ error) {
 	for i, a := range x.OnDuplicate {
 		parse.Walk(a.Value, func(n parse.Node) bool {
 			name, ok := n.(*parse.ColumnRef)
-			isOwn := ins.isColumn(n) && slices.Contains([]string{"", x.Table.Name.Name}, name.Table.Name.Name)
-			if !ok || isOwn {
+			if !ok || ins.isOwnColumn(name) {
 				return true
 			}
 			typ := ins.columnOf(x.Query, program.Ref{Use: program.Compared, Column: name.Name.Name})
@@ -51,6 +50,14 @@ func (ins *inserter) findQueryColumns() (types []*catalog.Type, _ error) {
 		return nil, refuse("a column of such a query in ON DUPLICATE KEY UPDATE; use VALUES(column)")
 	}
 	return types, nil
+}
+
+// isOwnColumn reports whether a name denotes a column of the table being written. The query can
+// have a table of the same name, as in INSERT INTO t SELECT * FROM staging.t.
+func (ins *inserter) isOwnColumn(name *parse.ColumnRef) bool {
+	table := ins.x.Table
+	namesTable := slices.Contains([]string{"", table.Name.Name}, name.Table.Name.Name)
+	return ins.isColumn(name) && namesTable && !namesOtherDatabase(name, ins.databaseOf(table), table.Name.Name)
 }
 
 // queryWithColumns returns the query with the queryColumns, as pieces for derive, and the types

@@ -2,6 +2,7 @@ package stored
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -23,13 +24,43 @@ func hasFixedScale(t *catalog.Type) bool {
 // textWithScale returns d, which is not NULL, as a server prints it.
 func (d datum) textWithScale() string {
 	number, _ := strconv.ParseFloat(string(d.data), 64) // a server has sent it as a DOUBLE
-	return strconv.FormatFloat(number, 'f', d.typ.Scale, 64)
+	// A server pads the shortest digits that identify the number with zeros, and not with the
+	// further digits of its binary fraction.
+	whole, decimals, _ := strings.Cut(strconv.FormatFloat(number, 'f', -1, 64), ".")
+	if len(decimals) > d.typ.Scale || d.typ.Scale == 0 {
+		return strconv.FormatFloat(number, 'f', d.typ.Scale, 64)
+	}
+	return whole + "." + decimals + strings.Repeat("0", d.typ.Scale-len(decimals))
+}
+
+// exceededLimit returns the end of its type's range that d lies beyond, as a literal, or "". For
+// example, a FLOAT(8,2) rounds 999999.99 to 1000000, but rejects that number as out of its range.
+func (d datum) exceededLimit() string {
+	largest := "0" + strings.Repeat("9", d.typ.Length-d.typ.Scale) + "." + strings.Repeat("9", d.typ.Scale) + "e0"
+	limit, _ := strconv.ParseFloat(largest, 64)
+	number, _ := strconv.ParseFloat(string(d.data), 64)
+	switch {
+	case number > limit:
+		return largest
+	case number < -limit:
+		return "-" + largest
+	}
+	return ""
 }
 
 // withFixedScale returns a subquery with the value and the type of d. For NULL it has no row.
 func (d datum) withFixedScale() string {
+	// MySQL's parser of JSON numbers can change the last digit, and its conversion of strings cannot.
+	element := ""
+	if !d.isNull() {
+		element = `"` + string(d.data) + `"`
+	}
+	length := d.typ.Length
+	if d.exceededLimit() != "" {
+		length++
+	}
 	return fmt.Sprintf("(SELECT v FROM JSON_TABLE(_utf8mb4'[%s]', '$[*]' COLUMNS (v %s(%d,%d) PATH '$')) scaled)",
-		d.data, d.typ.Base, d.typ.Length, d.typ.Scale)
+		element, d.typ.Base, length, d.typ.Scale)
 }
 
 // isComputedIntoNumber reports whether the value at a place is only an operand of arithmetic whose
@@ -81,6 +112,54 @@ func (r *Runner) passesNumberOn(s *program.SQL, at parse.Span) bool {
 		return x.Schema.Name == "" && (x.Name == "ABS" || x.Name == "ROUND")
 	}
 	return false
+}
+
+// checkFixedScale refuses the uses of a variable with a fixed scale that no other expression is
+// known to match.
+func (r *Runner) checkFixedScale(d datum, s *program.SQL, ref program.Ref) error {
+	if !hasFixedScale(d.typ) || d.isNull() {
+		return nil
+	}
+	const variable = "a FLOAT(M,D) or DOUBLE(M,D) variable "
+	number, _ := strconv.ParseFloat(string(d.data), 64)
+	choice, _ := outermostChoice(s.Tree, ref.Span)
+	// MySQL's IF(c, v, 'a') is a string, but gives an addition all digits of the FLOAT.
+	isChosenAsNumber := choice != ref.Span && r.printsNumber(s, ref.Span) && r.passesNumberOn(s, choice)
+	switch {
+	// Where an integer is needed, the number of a subquery wraps around, and that of a variable not.
+	case math.Abs(number) >= math.MaxInt64 && ref.Use != program.Stored:
+		return refuse(variable + "beyond the range of BIGINT in an expression")
+	case r.mariaDB:
+		return nil
+	case isChosenAsNumber:
+		return refuse(variable + "in a choice with a string that is used as a number")
+	case isFilteredIndirectly(s.Tree, ref.Span, ref.Use):
+		return refuse(variable + "that is compared in HAVING, in a row or with a subquery")
+	}
+	return nil
+}
+
+// isFilteredIndirectly reports whether a place is an operand of a comparison for which it is not
+// known if MySQL uses the scale of a variable. That depends on how its optimizer rewrites a HAVING
+// clause, or a filter that compares rows or has a subquery.
+func isFilteredIndirectly(tree parse.Statement, at parse.Span, use program.Use) bool {
+	encloses := func(n parse.Node) bool { return n.Range().Start <= at.Start && at.End <= n.Range().End }
+	isInHaving := contains(tree, func(n parse.Node) bool {
+		query, ok := n.(*parse.SelectStmt)
+		return ok && query.Having != nil && encloses(query.Having)
+	})
+	isInRowOrBeforeSubquery := false
+	switch x := parentOf(tree, at).(type) {
+	case *parse.Tuple:
+		isInRowOrBeforeSubquery = true
+	case *parse.InExpr:
+		isInRowOrBeforeSubquery = x.Query != nil
+	case *parse.Binary:
+		subquery, ok := x.Right.(*parse.Subquery)
+		isInRowOrBeforeSubquery = ok && subquery.Kind != ""
+	}
+	isCompared := use == program.Compared
+	return isInHaving && (isCompared || isInRowOrBeforeSubquery) || isInRowOrBeforeSubquery && isInFilter(tree, at)
 }
 
 // isInFilter reports whether a place is in a WHERE or ON clause of its own query.

@@ -27,6 +27,16 @@ func (s selection) isJoin() bool {
 	return len(s.from) > 1 || !isTable
 }
 
+// countTablesNamed returns how many of the joined tables have a name or alias.
+func (s selection) countTablesNamed(name string) (count int) {
+	for _, ref := range tableRefs(s.from) {
+		if cmp.Or(ref.Alias.Name, ref.Table.Name.Name) == name {
+			count++
+		}
+	}
+	return count
+}
+
 // startsWith reports whether the first table of the statement has a name or alias.
 func (s selection) startsWith(name string) (isFirst bool) {
 	isFound := false
@@ -170,6 +180,9 @@ func (s selection) query(changes []change) ([]byte, error) {
 	var keys []string
 	separator := "SELECT "
 	for _, c := range changes {
+		if s.countTablesNamed(c.target.Name) > 1 { // qualified omits the database
+			return nil, refuse("a write to a table that is joined with one of the same name, without an alias")
+		}
 		positions, _ := c.neededColumns()
 		pieces = append(pieces, separator+c.qualified(positions))
 		separator = ", "
@@ -190,7 +203,7 @@ func (s selection) query(changes []change) ([]byte, error) {
 		pieces = append(pieces, " ", s.limit.Span)
 	}
 	w := changes[0].writer
-	query, err := w.derive(w.sql, append(pieces, " FOR UPDATE")...)
+	query, err := w.derive(w.sql, append(pieces, semantics.ExclusiveLockClause(s.from, w.back.Mode))...)
 	if err != nil {
 		return nil, err
 	}

@@ -236,7 +236,9 @@ func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber, mariaD
 	mayBecomeText := !asNumber && use != program.Compared
 	copiesField := use == program.Stored && d.isField
 	storesInLongString := copiesField && column != nil && maxBytes(column) >= 0
-	isComparedWithOwnType := use == program.Compared && column != nil && column.SQL == t.SQL
+	columnHasOwnType := column != nil && column.SQL == t.SQL
+	storesInOwnType := use == program.Stored && columnHasOwnType
+	isComparedWithOwnType := use == program.Compared && columnHasOwnType
 	isExactAsLiteral := use == program.Stored || isComparedWithOwnType
 	isYearZero := t.Kind == value.KindYear && strings.Trim(text, "0") == ""
 	switch {
@@ -250,6 +252,8 @@ func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber, mariaD
 		return d.bits(), nil
 	case hasFixedScale(t) && !isExactAsLiteral:
 		return d.withFixedScale(), nil
+	case hasFixedScale(t) && storesInOwnType && d.exceededLimit() != "":
+		return d.exceededLimit(), nil
 	case hasFixedScale(t) && storesInLongString:
 		return "'" + d.textWithScale() + "'", nil
 	case storesInLongString && d.longDoubleText(mariaDB) != nil:

@@ -1274,3 +1274,14 @@ DELETE jl FROM jl JOIN JSON_TABLE('[6]', '$[*]' COLUMNS (v int PATH '$')) j ON j
 CREATE PROCEDURE jl_count() BEGIN DECLARE n int;
   SET n = (SELECT COUNT(*) FROM jl, JSON_TABLE('[1, 2]', '$[*]' COLUMNS (v int PATH '$')) j); SELECT n; END
 CALL jl_count()
+CREATE TRIGGER jl_changed AFTER UPDATE ON jl FOR EACH ROW DELETE FROM jl_pick WHERE id = NEW.id
+UPDATE jl JOIN JSON_TABLE('[1, 4]', '$[*]' COLUMNS (v int PATH '$')) j ON j.v = jl.id SET jl.n = 5
+
+@section the ends of a scale
+CREATE TABLE se (id int PRIMARY KEY, f float(8,2), fine double(18,15), wide double(16,4)) /*!999999 SHARD BY (id) */
+CREATE TABLE se_log (id int PRIMARY KEY, f double, fine varchar(60), wide double(16,4))
+CREATE TRIGGER se_added AFTER INSERT ON se FOR EACH ROW INSERT INTO se_log VALUES
+  (NEW.id, GREATEST(NEW.f, 0), CONCAT('at ', NEW.fine), GREATEST(NEW.wide, 0))
+INSERT INTO se VALUES (1, 999999.99, 13.405, 922289323650.0579), (4, -999999.99, 52.52, 0.1)
+CREATE PROCEDURE se_row(v float(8,2)) UPDATE se SET fine = 1 WHERE (wide, id) = (v, 4) OR id = 6
+@mysql @refused CALL se_row(0.1)

@@ -273,6 +273,8 @@ const (
 	SessionKilled           = 3169  // ER_SESSION_WAS_KILLED
 	UnknownRole             = 3523  // ER_UNKNOWN_AUTHID
 	RoleNotGranted          = 3530  // ER_ROLE_NOT_GRANTED
+	UnresolvedTableLock     = 3568  // ER_UNRESOLVED_TABLE_LOCK
+	DuplicateTableLock      = 3569  // ER_DUPLICATE_TABLE_LOCK
 	LockNoWait              = 3572  // ER_LOCK_NOWAIT
 	TooManyClones           = 3634  // ER_CLONE_TOO_MANY_CONCURRENT_CLONES
 	WrongSRID               = 3643  // ER_WRONG_SRID_FOR_COLUMN

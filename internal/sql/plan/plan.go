@@ -73,6 +73,9 @@ type Plan struct {
 	LockedRow *LockedRow
 	// ReadsMetadata is true if SHOW or information_schema describes a database's objects.
 	ReadsMetadata bool
+	// Listing is set for a SHOW statement that omits the objects on which its account has no
+	// privilege. An account that meets this need gets all rows. An empty database means all.
+	Listing *Need
 	// NeedsSettings is true if the statement has props.Settings that its text alone would not apply
 	// to all its work. The session must adopt them, and plan the statement again.
 	NeedsSettings bool

@@ -58,7 +58,7 @@ func (b *builder) withStandIns(stmt parse.Statement) (text []byte, database stri
 	}
 	ed := &editor{b: a.b}
 	done := map[parse.Node]bool{}
-	renamed := renamedTables{}
+	renamed := map[[2]string]bool{} // by database and table
 	for _, s := range named {
 		allowsDerived := s.Node == s.Ref // TABLE t does not
 		if s.Table.Database.Name != database && allowsDerived {
@@ -67,13 +67,13 @@ func (b *builder) withStandIns(stmt parse.Statement) (text []byte, database stri
 			continue
 		}
 		done[s.Node] = true
-		renamed.add(s)
+		renamed[[2]string{s.Schema, s.Name}] = true
 	}
 	a.dropUnusedCTEs(ed)
 	if len(ed.edits) == 0 {
 		return nil, ""
 	}
-	ed.dropSchemas(stmt, renamed.contains)
+	ed.dropSchemas(stmt, func(t parse.TableName) bool { return renamed[[2]string{t.Schema.Name, t.Name.Name}] })
 	return ed.compile(a.b.statementSpan()).Append(nil, src, nil), database
 }
 

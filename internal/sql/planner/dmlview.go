@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -55,9 +56,23 @@ func (m *modifier) readTargets() {
 		if text := m.targetText(s); text != nil {
 			m.ed.substitute(s.Ref.Span, text)
 			replaced[s.Name] = true
+			m.checkUnqualified(s)
 		}
 	}
 	m.ed.dropSchemas(m.Root.Node, func(t parse.TableName) bool { return replaced[t.Name.Name] })
+}
+
+// checkUnqualified refuses the statement if the columns of s, once they have lost the name of its
+// database, could mean another table.
+func (m *modifier) checkUnqualified(s *semantics.Source) {
+	if hasNamesake(s, m.Sources) {
+		m.err = refuseNamesakes()
+	}
+}
+
+func refuseNamesakes() error {
+	return errcode.New(errcode.Unsupported, "this write with tables of the same name in two databases",
+		"give one of them an alias")
 }
 
 // targetText returns the replacement for a table in FROM, or nil.
@@ -98,6 +113,7 @@ func (m *modifier) viewQuery(view *semantics.Source) *plan.Text {
 		if s.Block.View != view || s.Table == nil {
 			continue
 		}
+		m.checkUnqualified(s)
 		if text := m.targetText(s); text != nil {
 			ed.substitute(s.Ref.Span, text)
 		} else {

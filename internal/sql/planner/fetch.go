@@ -226,7 +226,11 @@ func (g *gatherer) shardText(r *logical.Route, u *semantics.Unit, root parse.Nod
 			return true
 		}
 		// A subquery keeps its own scope, but a database name may be stale after a routing rule.
-		if c := u.Refs[ref].Column; g.parts.RouteOf[c.Source] == r || ref.Table.Schema.Name != "" {
+		c, namesDatabase := u.Refs[ref].Column, ref.Table.Schema.Name != ""
+		switch {
+		case namesDatabase && c.Source.Table != nil && hasNamesake(c.Source, g.Sources):
+			ed.replace(ref.Span, value.Ident(c.Source.Table.Database.Name)+"."+columnName(c))
+		case g.parts.RouteOf[c.Source] == r || namesDatabase:
 			ed.replace(ref.Span, columnName(c))
 		}
 		return true

@@ -69,6 +69,10 @@ func (d *dmlPlanner) modify(reason string) (_ *plan.Plan, err error) {
 		if err := m.checkTarget(t); err != nil {
 			return nil, err
 		}
+		// The select items name the target's columns without its database.
+		if hasNamesake(t.Source, t.Block.Sources) {
+			return nil, refuseNamesakes()
+		}
 		m.op.Targets = append(m.op.Targets, m.lower(t))
 	}
 	m.planKeys()
@@ -469,6 +473,10 @@ func (d *dmlPlanner) standIns(database string) *editor {
 			continue
 		}
 		if s.Def == nil || s.Node != s.Ref { // its columns are unknown, or it is in TABLE t
+			return nil
+		}
+		// A derived table has no database, by which a column could tell it from another table.
+		if hasNamesake(s, d.Sources) {
 			return nil
 		}
 		ed.replace(s.Ref.Span, standIn(s))

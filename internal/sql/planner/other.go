@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -48,6 +49,32 @@ func onlyShardOf(s *semantics.Source) *plan.Fast {
 		return &plan.Fast{Database: s.Table.Database.Name, Kind: plan.Unsharded}
 	case semantics.Pinned:
 		return &plan.Fast{Database: s.Table.Database.Name, Kind: plan.Pinned, ID: s.Table.Pinned}
+	}
+	return nil
+}
+
+// listingOf returns the plan.Plan.Listing of a statement.
+func (b *builder) listingOf(stmt parse.Statement) *plan.Need {
+	need := func(database, table string, anyOf grant.Privilege) *plan.Need {
+		return &plan.Need{Object: grant.Object{Database: cmp.Or(database, b.env.Database), Table: table}, AnyOf: anyOf}
+	}
+	const usesColumns = grant.Select | grant.Insert | grant.Update
+	switch x := stmt.(type) {
+	case *parse.ExplainStmt:
+		if x.Stmt == nil { // DESCRIBE t
+			return need(x.Table.Schema.Name, x.Table.Name.Name, usesColumns)
+		}
+	case *parse.ShowStmt:
+		database := cmp.Or(x.DB.Name, x.Table.Schema.Name)
+		switch showKind(x) {
+		case "TABLES", "TABLE STATUS", "COLUMNS", "FIELDS", "INDEX", "INDEXES", "KEYS":
+			return need(database, x.Table.Name.Name, usesColumns)
+		case "TRIGGERS":
+			return need(database, "", grant.Trigger)
+		case "PROCEDURE STATUS", "FUNCTION STATUS":
+			b.private = true // the value of a literal decides, and the fingerprint omits it
+			return &plan.Need{Object: grant.Object{Database: b.routineDatabase(x.Where)}, AnyOf: grant.Execute}
+		}
 	}
 	return nil
 }

@@ -62,6 +62,7 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	}
 	p.Tables = b.tableNames()
 	p.ReadsMetadata = b.readsMetadata
+	p.Listing = b.listingOf(stmt)
 	if b.sizes != nil {
 		p.Sizes = b.sizes
 		p.NoCache = true // a cached plan would keep the numbers, and the name of the table

@@ -23,23 +23,39 @@ func (a *analysis) qualify() *editor {
 		}
 		if ed.qualifyTable(s) {
 			done[s.Node] = true
-			renamed.add(s)
+			renamed.add(s, a.Sources)
 		}
 	}
 	a.dropUnusedCTEs(ed)
 	if len(renamed) > 0 { // shop.t.id would no longer match "archive.history AS t"
-		ed.dropSchemas(a.Root.Node, renamed.contains)
+		ed.changeQualifiers(a.Root.Node, renamed.qualifier)
 	}
 	return ed
 }
 
-// renamedTables is a set of database and table names, as the client wrote them.
-type renamedTables map[[2]string]bool
+// renamedTables maps database and table names, as the client wrote them, to the quoted qualifiers
+// that their columns need on a server.
+type renamedTables map[[2]string]string
 
-func (r renamedTables) add(s *semantics.Source) { r[[2]string{s.Schema, s.Name}] = true }
+func (r renamedTables) add(s *semantics.Source, all []*semantics.Source) {
+	qualifier := value.Ident(s.Name)
+	// Without a database, the qualifier could mean a table of the same name in a nearer subquery.
+	if s.Table != nil && hasNamesake(s, all) {
+		qualifier = value.Ident(s.Table.Database.Name) + "." + qualifier
+	}
+	r[[2]string{s.Schema, s.Name}] = qualifier
+}
 
-func (r renamedTables) contains(t parse.TableName) bool {
+func (r renamedTables) qualifier(t parse.TableName) string {
 	return r[[2]string{t.Schema.Name, t.Name.Name}]
+}
+
+// hasNamesake reports whether only its database tells a table from another source in the same text,
+// which is that of the statement or of a view.
+func hasNamesake(s *semantics.Source, all []*semantics.Source) bool {
+	return slices.ContainsFunc(all, func(other *semantics.Source) bool {
+		return other.Name == s.Name && other.Schema != s.Schema && other.Block.View == s.Block.View
+	})
 }
 
 // dropUnusedCTEs empties unused common table expressions that name another database. MariaDB opens
@@ -76,21 +92,36 @@ func (a *analysis) dropUnusedCTEs(ed *editor) {
 	}
 }
 
-// dropSchemas removes the database name from the qualifiers of columns and stars that match.
+// dropSchemas removes the database name from the qualifiers of columns and stars that match. The
+// caller must rule out that they then mean another table; see hasNamesake.
 func (e *editor) dropSchemas(root parse.Node, match func(parse.TableName) bool) {
-	drop := func(t parse.TableName) {
-		if t.Schema.Name != "" && match(t) {
-			e.replace(t.Span, value.Ident(t.Name.Name))
+	e.changeQualifiers(root, func(t parse.TableName) string {
+		if !match(t) {
+			return ""
+		}
+		return value.Ident(t.Name.Name)
+	})
+}
+
+// changeQualifiers replaces those qualifiers of columns and stars that name a database. replacement
+// returns "" for one that stays.
+func (e *editor) changeQualifiers(root parse.Node, replacement func(parse.TableName) string) {
+	change := func(t parse.TableName) {
+		if t.Schema.Name == "" {
+			return
+		}
+		if qualifier := replacement(t); qualifier != "" {
+			e.replace(t.Span, qualifier)
 		}
 	}
 	e.b.walk(root, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.ColumnRef:
-			drop(x.Table)
+			change(x.Table)
 		case *parse.SelectStmt:
 			// A star such as shop.t.* is not a ColumnRef.
 			for _, item := range x.Items {
-				drop(item.Table)
+				change(item.Table)
 			}
 		}
 		return true

@@ -23,6 +23,10 @@ func (ins *insertPlanner) planUpsert() (err error) {
 	if len(x.OnDuplicate) == 0 {
 		return nil
 	}
+	// The clause runs on the view's table, under the view's name but without its database.
+	if ins.target.IsView() && hasNamesake(ins.target, ins.Sources) {
+		return refuseNamesakes()
+	}
 	upsert := &plan.Upsert{Alias: x.RowAlias.Name}
 	ins.op.Upsert = upsert
 	for _, alias := range x.ColAliases {
@@ -181,12 +185,19 @@ func (ins *insertPlanner) queryColumn(n parse.Node) *semantics.Column {
 	}
 	if block := ins.Root.Block.Nested[0].Unparen().Block; block != nil {
 		for _, s := range block.Sources {
-			if c := s.Column(ref.Name.Name); c != nil && cmp.Or(ref.Table.Name.Name, s.Name) == s.Name {
+			if c := s.Column(ref.Name.Name); c != nil && mayName(ref, s) {
 				return c
 			}
 		}
 	}
 	return nil
+}
+
+// mayName reports whether the qualifier of a column, if it has one, is that of s.
+func mayName(ref *parse.ColumnRef, s *semantics.Source) bool {
+	database := ref.Table.Schema.Name
+	isElsewhere := database != "" && s.Schema != "" && database != s.Schema
+	return !isElsewhere && cmp.Or(ref.Table.Name.Name, s.Name) == s.Name
 }
 
 // assignedColumn returns the column of an assignment, or nil if the catalog lacks it.
@@ -254,7 +265,7 @@ func (ins *insertPlanner) sourceColumn(ref *parse.ColumnRef) (int, error) {
 		c := s.Column(ref.Name.Name)
 		// A table with unknown columns gets the names that the target lacks.
 		hasColumn := c != nil || s.Open && bound == nil
-		if !hasColumn || cmp.Or(ref.Table.Name.Name, s.Name) != s.Name {
+		if !hasColumn || !mayName(ref, s) {
 			continue
 		}
 		if bound != nil && !ins.target.Open {

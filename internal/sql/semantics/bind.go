@@ -399,25 +399,51 @@ func aggregateOwner(f *parse.FuncCall, sc *scope) *Block {
 // SharedLockClause returns the clause, with a leading space, that makes a SELECT lock the rows of
 // its tables in share mode. It returns "" if the SELECT has nothing to lock.
 func SharedLockClause(x *parse.SelectStmt, mode parse.Mode) string {
-	var names []string
-	hasFunction := false
-	for _, from := range x.From {
-		parse.Walk(from, func(n parse.Node) bool {
+	names, hasFunction := lockableTables(x.From)
+	switch {
+	case len(x.From) == 0, hasFunction && len(names) == 0:
+		return ""
+	case hasFunction && !mode.MariaDB:
+		return " FOR SHARE OF " + strings.Join(names, ", ")
+	}
+	return " LOCK IN SHARE MODE"
+}
+
+// ExclusiveLockClause returns the clause, with a leading space, that makes a SELECT lock the rows
+// of all tables in from for an update. At least one of those must be stored.
+func ExclusiveLockClause(from []parse.TableExpr, mode parse.Mode) string {
+	if names, hasFunction := lockableTables(from); hasFunction && !mode.MariaDB {
+		return " FOR UPDATE OF " + strings.Join(names, ", ")
+	}
+	return " FOR UPDATE"
+}
+
+// lockableTables returns the quoted names by which a locking clause can list the tables of a FROM
+// clause. MySQL needs that list beside a JSON_TABLE, because it rejects a clause that includes one.
+func lockableTables(from []parse.TableExpr) (names []string, hasFunction bool) {
+	var refs []*parse.TableRef
+	uses := map[string]int{}
+	for _, item := range from {
+		parse.Walk(item, func(n parse.Node) bool {
 			switch table := n.(type) {
 			case *parse.TableFunc:
 				hasFunction = true
 			case *parse.TableRef:
-				names = append(names, value.Ident(cmp.Or(table.Alias.Name, table.Table.Name.Name)))
+				refs = append(refs, table)
+				uses[cmp.Or(table.Alias.Name, table.Table.Name.Name)]++
 			}
 			_, isNested := n.(parse.Query)
 			return !isNested
 		})
 	}
-	switch {
-	case len(x.From) == 0, hasFunction && len(names) == 0:
-		return ""
-	case hasFunction && !mode.MariaDB: // MySQL rejects a clause that includes a JSON_TABLE
-		return " FOR SHARE OF " + strings.Join(names, ", ")
+	for _, ref := range refs {
+		name, database := cmp.Or(ref.Alias.Name, ref.Table.Name.Name), ref.Table.Schema.Name
+		// A routing rule can change the database, so only tables with the same name get theirs.
+		if uses[name] > 1 && database != "" {
+			names = append(names, value.Ident(database)+"."+value.Ident(name))
+		} else {
+			names = append(names, value.Ident(name))
+		}
 	}
-	return " LOCK IN SHARE MODE"
+	return names, hasFunction
 }

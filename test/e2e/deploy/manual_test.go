@@ -49,6 +49,9 @@ func TestManualGuide(t *testing.T) {
 				t.Errorf("rows are missing after the failover:\n%s", out)
 			}
 			fx.awaitGateways(2)
+			if status := fx.run(fx.workstation, "pelorus status"); !downGateway.MatchString(status) {
+				t.Errorf("the gateway of the lost host is not reported as down:\n%s", status)
+			}
 			t.Log(out, fx.run(fx.workstation, "pelorus status"))
 		})
 	}
@@ -78,10 +81,15 @@ func (fx *fixture) runBlock(where, script string) string {
 	return ""
 }
 
+var downGateway = regexp.MustCompile(`:15306 .* down: `)
+
+// awaitGateways waits until n gateways are listed as running.
 func (fx *fixture) awaitGateways(n int) {
 	fx.t.Helper()
 	for _, command := range []string{"pelorus status", "pelorus version --cluster"} {
-		fx.await("the gateways", command, func(out []byte) bool { return bytes.Count(out, []byte(":15306")) == n })
+		fx.await("the gateways", command, func(out []byte) bool {
+			return bytes.Count(downGateway.ReplaceAll(out, nil), []byte(":15306")) == n
+		})
 	}
 }
 
