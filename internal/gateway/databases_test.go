@@ -92,8 +92,8 @@ func (b *fixture) objectsOverDatabases(t *testing.T) {
 	} {
 		expectRejected(t, c, sql, 1235, "an alias")
 	}
-	expectAll(t, c, "DROP VIEW seen",
-		"DROP TABLE wide.same, wide.spread, ta.same, `ta-2`.same, tb.same, tb.spread, tb.seen")
+	expectAll(t, c, "DROP VIEW seen", "DROP TABLE same, spread", "DROP TABLE ta.same", "DROP TABLE `ta-2`.same",
+		"DROP TABLE tb.same, tb.spread, tb.seen")
 }
 
 func (b *fixture) tenantSession(t *testing.T) {
