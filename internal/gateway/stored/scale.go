@@ -50,7 +50,7 @@ func (d datum) exceededLimit() string {
 
 // withFixedScale returns a subquery with the value and the type of d. For NULL it has no row.
 func (d datum) withFixedScale() string {
-	// MySQL's parser of JSON numbers can change the last digit, and its conversion of strings cannot.
+	// MySQL's parser of JSON numbers can change the last digit. Its conversion of strings cannot.
 	element := ""
 	if !d.isNull() {
 		element = `"` + string(d.data) + `"`
@@ -126,7 +126,7 @@ func (r *Runner) checkFixedScale(d datum, s *program.SQL, ref program.Ref) error
 	// MySQL's IF(c, v, 'a') is a string, but gives an addition all digits of the FLOAT.
 	isChosenAsNumber := choice != ref.Span && r.printsNumber(s, ref.Span) && r.passesNumberOn(s, choice)
 	switch {
-	// Where an integer is needed, the number of a subquery wraps around, and that of a variable not.
+	// As an integer, the number of a subquery would wrap around, unlike that of a variable.
 	case math.Abs(number) >= math.MaxInt64 && ref.Use != program.Stored:
 		return refuse(variable + "beyond the range of BIGINT in an expression")
 	case r.mariaDB:
@@ -158,8 +158,10 @@ func isFilteredIndirectly(tree parse.Statement, at parse.Span, use program.Use) 
 		subquery, ok := x.Right.(*parse.Subquery)
 		isInRowOrBeforeSubquery = ok && subquery.Kind != ""
 	}
-	isCompared := use == program.Compared
-	return isInHaving && (isCompared || isInRowOrBeforeSubquery) || isInRowOrBeforeSubquery && isInFilter(tree, at)
+	if isInRowOrBeforeSubquery {
+		return isInHaving || isInFilter(tree, at)
+	}
+	return isInHaving && use == program.Compared
 }
 
 // isInFilter reports whether a place is in a WHERE or ON clause of its own query.
