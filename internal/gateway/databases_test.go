@@ -87,6 +87,7 @@ func (b *fixture) objectsOverDatabases(t *testing.T) {
 	const isInBoth = "EXISTS (SELECT 1 FROM tb.seen WHERE tb.seen.id = wide.seen.id)"
 	for _, sql := range []string{
 		"UPDATE seen JOIN same ON same.id <> seen.id SET seen.n = 8 WHERE " + isInBoth,
+		"WITH seen AS (SELECT * FROM spread) SELECT wide.seen.id FROM wide.seen WHERE EXISTS (SELECT 1 FROM seen)",
 		"INSERT INTO seen VALUES (1, 0), (4, 0) ON DUPLICATE KEY UPDATE n = " + isInBoth,
 		"UPDATE spread JOIN tb.spread ON wide.spread.id = tb.spread.id SET wide.spread.n = tb.spread.n",
 	} {

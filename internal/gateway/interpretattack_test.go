@@ -380,6 +380,11 @@ func (b *fixture) callerLacksDefinersPrivileges(t *testing.T) {
 	for i, test := range []struct{ outcome, body, check string }{
 		{"", "INSERT INTO counter VALUES (1, 0) ON DUPLICATE KEY UPDATE n = n + 1", count + "1"},
 		{"", "PREPARE s FROM 'UPDATE counter SET n = n + 1'; EXECUTE s", count + "2"},
+		{"", "BEGIN DECLARE EXIT HANDLER FOR 1054 BEGIN END; " +
+			"PREPARE s FROM 'UPDATE till SET nothing = 1'; UPDATE counter SET n = 0; END", count + "2"},
+		{"", "SET @n = 1; PREPARE s FROM 'UPDATE counter SET n = n + ?'; EXECUTE s USING @n", count + "3"},
+		{"", "UPDATE counter SET n = (WITH till AS (SELECT * FROM till) SELECT COUNT(*) + 2 FROM till WHERE id < 0)",
+			count + "2"},
 		{"1235 ", "UPDATE mover SET id = 4", "SELECT id FROM mover => 1"},
 		{"1235 ", "SHOW TABLES LIKE 'vault'; UPDATE counter SET n = FOUND_ROWS()", count + "2"},
 		{"", "SHOW COLUMNS FROM counter", count + "2"},

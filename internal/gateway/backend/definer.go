@@ -214,7 +214,7 @@ func (b *Backend) listsLessForCaller(listing *plan.Need) bool {
 // done so only because it has run as the caller. A handler must not let the code go on without that
 // statement. Otherwise CheckDenial returns err. p is nil for a statement without a plan.
 func (b *Backend) CheckDenial(p *plan.Plan, err error) error {
-	if b.definer == nil || !IsServersDenial(err) || b.isDeniedToDefiner(p) {
+	if b.definer == nil || !isServersDenial(err) || b.isDeniedToDefiner(p) {
 		return err
 	}
 	return errcode.New(errcode.Unsupported,
@@ -223,8 +223,8 @@ func (b *Backend) CheckDenial(p *plan.Plan, err error) error {
 			"or INSERT and DELETE for a row that moves")
 }
 
-// IsServersDenial reports whether a server has found that an account lacks a privilege.
-func IsServersDenial(err error) bool {
+// isServersDenial reports whether a server has found that an account lacks a privilege.
+func isServersDenial(err error) bool {
 	_, isGateways := errcode.Of(err)
 	return !isGateways && errno.Is(err, errno.DatabaseAccessDenied, errno.TableAccessDenied,
 		errno.ColumnAccessDenied, errno.RoutineAccessDenied, errno.PrivilegeNeeded)

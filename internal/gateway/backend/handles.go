@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -12,6 +13,41 @@ import (
 
 // Describe prepares a statement on the target and returns its parameter and column definitions.
 func (b *Backend) Describe(to Target, text *pool.Statement) (params, cols []wire.Column, err error) {
+	params, cols, err = b.describeAsCaller(to, text)
+	if b.definer != nil && isServersDenial(err) {
+		return b.describeAsDefiner(to.Shard, text)
+	}
+	return params, cols, err
+}
+
+// describeAsDefiner is Describe for the dynamic SQL of a definer, on a connection of that user.
+func (b *Backend) describeAsDefiner(
+	sh *discovery.Shard, text *pool.Statement,
+) (params, cols []wire.Column, err error) {
+	ep, err := b.Endpoint(sh, false)
+	if err != nil {
+		return nil, nil, err
+	}
+	c, err := b.connectScratch(b.WaitContext(), sh, ep, b.definerIdentity, b.Class, nil)
+	if err != nil {
+		return nil, nil, b.ConnectError(ep, err)
+	}
+	params, cols, err = b.describeOn(c, text)
+	my, isAnswer := errors.AsType[*wire.MySQLError](err)
+	if err != nil && (!isAnswer || route.IsUnreachable(my)) {
+		c.Discard()
+		return nil, nil, errcode.Wrap(errcode.ServerLost, err, ep.Addr)
+	}
+	c.Release()
+	p := b.Tx.find(sh)
+	mayHaveTemporary := p != nil && (p.tempTables || p.Conn.Dirty)
+	if err != nil && mayHaveTemporary {
+		return nil, nil, b.refuseForDefiner("a PREPARE that may need a temporary table and a table of the definer")
+	}
+	return params, cols, err
+}
+
+func (b *Backend) describeAsCaller(to Target, text *pool.Statement) (params, cols []wire.Column, err error) {
 	sh := to.Shard
 	// Only the session's own connection sees its temporary tables, and is not blocked by its locks.
 	if p := b.Tx.find(sh); p != nil {

@@ -19,15 +19,26 @@ func TestQualify(t *testing.T) {
 		"DELETE @t, x FROM @t JOIN @u AS x",
 		"DELETE FROM @t USING @t JOIN @u",
 		"CALL @p(@f())",
+		"WITH t AS (SELECT * FROM @t), u AS (SELECT * FROM t, @v), v AS (SELECT 1) TABLE u UNION TABLE v",
+		"WITH RECURSIVE t AS (SELECT 1 UNION SELECT * FROM t) SELECT * FROM t",
+		"UPDATE @t SET a = (WITH t AS (SELECT 1) SELECT * FROM t) WHERE b IN (SELECT b FROM @t)",
+		"DELETE @t FROM @t JOIN (SELECT a FROM @u AS t) AS d USING (a)",
+		"SELECT @`my f`(1)",
 	} {
-		sql := []byte(strings.ReplaceAll(marked, "@", ""))
-		tree, err := parse.Parse(sql, parse.Mode{})
-		if err != nil {
-			t.Fatalf("%s: %v", sql, err)
-		}
-		got, _ := Qualify(tree, sql, parse.Mode{}, "db")
-		if want := strings.ReplaceAll(marked, "@", " `db`."); string(got) != want {
-			t.Errorf("got  %s\nwant %s", got, want)
-		}
+		checkQualify(t, marked, parse.Mode{})
+	}
+	checkQualify(t, "SELECT NEXTVAL(@s), NEXT VALUE FOR @s, SETVAL(@s, 5), LASTVAL(other.s)", parse.Mode{MariaDB: true})
+}
+
+func checkQualify(t *testing.T, marked string, mode parse.Mode) {
+	t.Helper()
+	sql := []byte(strings.ReplaceAll(marked, "@", ""))
+	tree, err := parse.Parse(sql, mode)
+	if err != nil {
+		t.Fatalf("%s: %v", sql, err)
+	}
+	got, _ := Qualify(tree, sql, mode, "db")
+	if want := strings.ReplaceAll(marked, "@", " `db`."); string(got) != want {
+		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }

@@ -447,10 +447,6 @@ func (s *Session) checkPreparable(snap *discovery.Snapshot, t *text) error {
 	shared := s.shared.Prepared.Table.Retain(string(sql))
 	defer s.shared.Prepared.Table.Release(shared)
 	_, _, err = s.back.Describe(to, shared)
-	// The server has checked the caller's account. EXECUTE has it check the definer's.
-	if s.back.ActsAsDefiner() && backend.IsServersDenial(err) {
-		return nil
-	}
 	return err
 }
 

@@ -546,16 +546,34 @@ func (c *caller) variablesBefore(s *site) string {
 	return values.String()
 }
 
-// namesOtherDatabase reports whether n is a column of a table with this name in another database.
-func namesOtherDatabase(n parse.Node, database, table string) bool {
-	column, ok := n.(*parse.ColumnRef)
-	return ok && column.Table.Name.Name == table && cmp.Or(column.Table.Schema.Name, database) != database
+// dropDatabaseOfColumns changes shop.v.a to v.a, because the derived table that replaces view v has
+// no database.
+func (r *Runner) dropDatabaseOfColumns(edits *parse.Edits, tree parse.Statement, database, view string) error {
+	hasQualifier, hasNamesake := false, false
+	parse.Walk(tree, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.ColumnRef:
+			if x.Table.Schema.Name != "" && x.Table.Name.Name == view {
+				hasQualifier = true
+				edits.Replace(x.Table.Span, value.Ident(view))
+			}
+		case *parse.TableRef:
+			hasName := cmp.Or(x.Alias.Name, x.Table.Name.Name) == view
+			hasNamesake = hasNamesake || hasName && r.databaseOf(x.Table) != database
+		}
+		return true
+	})
+	if hasQualifier && hasNamesake {
+		return refuse("view " + view + " beside a table of the same name in another database, without an alias")
+	}
+	return nil
 }
 
 // withoutViews returns a query in which derived tables replace the views that lead to functions, or
 // nil if it names none. The planner then finds the views inside those.
 func (r *Runner) withoutViews(sql []byte, tree parse.Statement, op *plan.Interpret) (_ []byte, err error) {
 	var edits parse.Edits
+	isUnqualified := map[string]bool{} // by the name of a view, which a query can use several times
 	parse.Walk(tree, func(n parse.Node) bool {
 		ref, ok := n.(*parse.TableRef)
 		if !ok || err != nil {
@@ -566,11 +584,12 @@ func (r *Runner) withoutViews(sql []byte, tree parse.Statement, op *plan.Interpr
 		if view == nil {
 			return true
 		}
-		// A derived table has no database, so it would match the columns of such a table too.
 		name := cmp.Or(ref.Alias.Name, ref.Table.Name.Name)
-		if contains(tree, func(n parse.Node) bool { return namesOtherDatabase(n, database, name) }) {
-			err = refuse("view " + name + " beside a table of the same name in another database, without an alias")
-			return false
+		if !isUnqualified[name] {
+			isUnqualified[name] = true
+			if err = r.dropDatabaseOfColumns(&edits, tree, database, name); err != nil {
+				return false
+			}
 		}
 		var query string
 		query, err = r.queryOfView(database, view)

@@ -57,7 +57,8 @@ func (ins *inserter) findQueryColumns() (types []*catalog.Type, _ error) {
 func (ins *inserter) isOwnColumn(name *parse.ColumnRef) bool {
 	table := ins.x.Table
 	namesTable := slices.Contains([]string{"", table.Name.Name}, name.Table.Name.Name)
-	return ins.isColumn(name) && namesTable && !namesOtherDatabase(name, ins.databaseOf(table), table.Name.Name)
+	namesDatabase := slices.Contains([]string{"", ins.databaseOf(table)}, name.Table.Schema.Name)
+	return ins.isColumn(name) && namesTable && namesDatabase
 }
 
 // queryWithColumns returns the query with the queryColumns, as pieces for derive, and the types

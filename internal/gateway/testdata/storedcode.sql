@@ -1285,3 +1285,10 @@ CREATE TRIGGER se_added AFTER INSERT ON se FOR EACH ROW INSERT INTO se_log VALUE
 INSERT INTO se VALUES (1, 999999.99, 13.405, 922289323650.0579), (4, -999999.99, 52.52, 0.1)
 CREATE PROCEDURE se_row(v float(8,2)) UPDATE se SET fine = 1 WHERE (wide, id) = (v, 4) OR id = 6
 @mysql @refused CALL se_row(0.1)
+
+@section columns of a view with their database
+CREATE TABLE qv (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+INSERT INTO qv VALUES (1), (4)
+CREATE FUNCTION qv_plus(x int) RETURNS int READS SQL DATA RETURN x + (SELECT COUNT(*) FROM qv)
+CREATE VIEW qv_view AS SELECT id, qv_plus(id) AS z FROM qv
+SELECT code.qv_view.id, code.qv_view.z FROM code.qv_view ORDER BY 1

@@ -65,7 +65,7 @@ func (m *modifier) readTargets() {
 // checkUnqualified refuses the statement if the columns of s, once they have lost the name of its
 // database, could mean another table.
 func (m *modifier) checkUnqualified(s *semantics.Source) {
-	if hasNamesake(s, m.Sources) {
+	if m.needsDatabaseToName(s) {
 		m.err = refuseNamesakes()
 	}
 }

@@ -218,6 +218,20 @@ func (g *gatherer) finalColumn(c *semantics.Column) string {
 	return columnName(c)
 }
 
+// sharesFinalName reports whether s is a view that becomes a derived table of the final query, in
+// which another table has the same name. Only temporary tables get names of their own there.
+func (g *gatherer) sharesFinalName(s *semantics.Source) bool {
+	if !s.IsView() || g.parts.RouteOf[s] != nil {
+		return false
+	}
+	isRenamed := func(other *semantics.Source) bool {
+		r := g.parts.RouteOf[other]
+		return r != nil && g.alias(r) != value.Ident(other.Name)
+	}
+	g.Meter.Scan(len(g.Sources))
+	return hasNamesake(s, g.Sources) && hasNamesake(s, slices.DeleteFunc(slices.Clone(g.Sources), isRenamed))
+}
+
 // finalRef rewrites a column reference that would no longer find its column.
 func (g *gatherer) finalRef(ed *editor, x *parse.ColumnRef, ref semantics.Ref) {
 	// The server resolves unknown names, or reports them. An alias stays valid.
@@ -227,6 +241,10 @@ func (g *gatherer) finalRef(ed *editor, x *parse.ColumnRef, ref semantics.Ref) {
 	name := g.finalColumn(ref.Column)
 	merged := g.Selects[ref.Column.Source.Block].Merged // its columns may have new names
 	namesDatabase := x.Table.Schema.Name != ""
+	if namesDatabase && g.sharesFinalName(ref.Column.Source) {
+		g.err = errcode.New(errcode.Unsupported, "a view beside a table of the same name, in a query across shards,",
+			"give one of them an alias")
+	}
 	namesOldAlias := x.Table.Name.Name != "" && name != columnName(ref.Column)
 	if merged || namesDatabase || namesOldAlias {
 		ed.substitute(x.Span, plan.FixedText(name))

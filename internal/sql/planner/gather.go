@@ -76,6 +76,11 @@ func (a *analysis) gather() (*plan.Plan, error) {
 	if err != nil {
 		return nil, err
 	}
+	if g.b.env.Mode.MariaDB && slices.ContainsFunc(g.Blocks, g.correlatesHavingWithMerged) {
+		return nil, errcode.New(errcode.Unsupported,
+			"a subquery in HAVING that uses a column of an outer view or derived table, on MariaDB,",
+			"use a derived table with a LIMIT, or put the subquery into WHERE")
+	}
 	g.findJoinColumns()
 	g.allowReordering()
 	g.writeQueries()
@@ -102,6 +107,32 @@ func (a *analysis) gather() (*plan.Plan, error) {
 		return nil, err
 	}
 	return &plan.Plan{Root: g.op, Reason: "one server combines the rows of several shards"}, nil
+}
+
+// correlatesHavingWithMerged reports whether a subquery in the HAVING clause of a block uses a
+// column of a derived table that the final query may merge into the block. MariaDB then gives the
+// subquery the value of another group. A view that the client's server would get right also becomes
+// a derived table there.
+func (g *gatherer) correlatesHavingWithMerged(block *semantics.Block) (found bool) {
+	if block.Having() == nil {
+		return false
+	}
+	usesMerged := func(n parse.Node) bool {
+		ref, _ := n.(*parse.ColumnRef)
+		if c := block.Unit.Refs[ref].Column; c != nil && c.Source.Block == block && c.Source.Query != nil {
+			isEvaluatedFirst := g.parts.RouteOf[c.Source] != nil || c.Source.Query.Limit != nil
+			found = found || !isEvaluatedFirst
+		}
+		return !found
+	}
+	g.b.walk(block.Having(), func(n parse.Node) bool {
+		_, isSubquery := n.(parse.Query)
+		if isSubquery {
+			g.b.walk(n, usesMerged)
+		}
+		return !isSubquery
+	})
+	return found
 }
 
 // writeQueries sets the tables and the final query of the Gather.
@@ -214,9 +245,11 @@ func (g *gatherer) alias(r *logical.Route) string {
 	s := r.Inputs[0]
 	g.Meter.Scan(4*len(g.Sources) + len(s.Name))
 	// FROM shop.t, archive.t is valid, but two temporary tables cannot both be called t.
+	// On MariaDB, shop.t.id also passes over a derived table t in a nearer subquery.
+	derivedCounts := g.b.env.Mode.MariaDB && s.Table != nil
 	ambiguous := slices.ContainsFunc(g.Sources, func(other *semantics.Source) bool {
 		sameText := other.Block.View == s.Block.View
-		sameName := other.Table != nil && other.Name == s.Name
+		sameName := (other.Table != nil || derivedCounts) && other.Name == s.Name
 		return sameText && sameName && other.Schema != s.Schema
 	})
 	if len(r.Sources()) > 1 || ambiguous {

@@ -58,6 +58,23 @@ func hasNamesake(s *semantics.Source, all []*semantics.Source) bool {
 	})
 }
 
+// needsDatabaseToName reports whether s has a namesake, and a column or a star has a qualifier with
+// a database and their name.
+func (a *analysis) needsDatabaseToName(s *semantics.Source) (found bool) {
+	if !hasNamesake(s, a.Sources) {
+		return false
+	}
+	if s.Block.View != nil { // a server stores a view with all qualifiers
+		return true
+	}
+	probe := &editor{b: a.b}
+	probe.dropSchemas(a.Root.Node, func(t parse.TableName) bool {
+		found = found || t.Name.Name == s.Name
+		return false
+	})
+	return found
+}
+
 // dropUnusedCTEs empties unused common table expressions that name another database. MariaDB opens
 // their tables, which the shard lacks.
 func (a *analysis) dropUnusedCTEs(ed *editor) {

@@ -24,7 +24,7 @@ func (ins *insertPlanner) planUpsert() (err error) {
 		return nil
 	}
 	// The clause runs on the view's table, under the view's name but without its database.
-	if ins.target.IsView() && hasNamesake(ins.target, ins.Sources) {
+	if ins.target.IsView() && ins.needsDatabaseToName(ins.target) {
 		return refuseNamesakes()
 	}
 	upsert := &plan.Upsert{Alias: x.RowAlias.Name}
@@ -185,7 +185,7 @@ func (ins *insertPlanner) queryColumn(n parse.Node) *semantics.Column {
 	}
 	if block := ins.Root.Block.Nested[0].Unparen().Block; block != nil {
 		for _, s := range block.Sources {
-			if c := s.Column(ref.Name.Name); c != nil && mayName(ref, s) {
+			if c := s.Column(ref.Name.Name); c != nil && ins.mayName(ref, s) {
 				return c
 			}
 		}
@@ -194,9 +194,10 @@ func (ins *insertPlanner) queryColumn(n parse.Node) *semantics.Column {
 }
 
 // mayName reports whether the qualifier of a column, if it has one, is that of s.
-func mayName(ref *parse.ColumnRef, s *semantics.Source) bool {
+func (ins *insertPlanner) mayName(ref *parse.ColumnRef, s *semantics.Source) bool {
 	database := ref.Table.Schema.Name
-	isElsewhere := database != "" && s.Schema != "" && database != s.Schema
+	matchesAny := s.Schema == "" && !ins.b.env.Mode.MariaDB // a derived table of MySQL
+	isElsewhere := database != "" && database != s.Schema && !matchesAny
 	return !isElsewhere && cmp.Or(ref.Table.Name.Name, s.Name) == s.Name
 }
 
@@ -265,7 +266,7 @@ func (ins *insertPlanner) sourceColumn(ref *parse.ColumnRef) (int, error) {
 		c := s.Column(ref.Name.Name)
 		// A table with unknown columns gets the names that the target lacks.
 		hasColumn := c != nil || s.Open && bound == nil
-		if !hasColumn || !mayName(ref, s) {
+		if !hasColumn || !ins.mayName(ref, s) {
 			continue
 		}
 		if bound != nil && !ins.target.Open {

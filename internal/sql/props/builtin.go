@@ -13,7 +13,8 @@ func IsStored(f *parse.FuncCall, mode parse.Mode) bool {
 	if f.Schema.Name != "" {
 		return true
 	}
-	isSyntax := strings.Contains(f.Name, " ") // the parser represents NEXT VALUE FOR s as a call
+	// The parser represents these as calls.
+	isSyntax := f.Name == "NEXT VALUE FOR" || f.Name == "PREVIOUS VALUE FOR" || f.Name == "NEXT VALUES"
 	return !isSyntax && !builtin[mode.MariaDB][f.Name]
 }
 

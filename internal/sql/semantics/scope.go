@@ -81,14 +81,27 @@ func (b *binder) visible(f *From, table parse.TableName) (columns []*Column, sou
 	}
 	countSearch(b.Meter, table.Name.Name, len(f.sources))
 	for _, s := range f.sources {
-		// A derived table has no database, and matches any.
-		inSchema := table.Schema.Name == "" || s.Schema == "" || b.sameName(s, s.Schema, table.Schema.Name)
-		if inSchema && b.sameName(s, s.Name, table.Name.Name) {
+		if b.isNamedBy(s, table) {
 			columns = append(columns, s.Columns...)
 			sources = append(sources, s)
 		}
 	}
 	return columns, sources
+}
+
+// isNamedBy reports whether the qualifier of a column, which has a table, selects s.
+func (b *binder) isNamedBy(s *Source, qualifier parse.TableName) bool {
+	database := qualifier.Schema.Name
+	switch {
+	case !b.sameName(s, s.Name, qualifier.Name.Name):
+		return false
+	case database == "":
+		return true
+	// A derived table has no database. MySQL lets it match any, and MariaDB none.
+	case s.Schema == "":
+		return !b.env.Mode.MariaDB
+	}
+	return b.sameName(s, s.Schema, database)
 }
 
 // sameName compares table or database names as the servers of s do.
@@ -179,10 +192,10 @@ func (b *binder) lookupOutput(c *parse.ColumnRef, outputs []*Output) (ref Ref, f
 // lookupAmong searches a subset of the block's columns. It may modify the list, which may have
 // nils.
 func (b *binder) lookupAmong(c *parse.ColumnRef, columns []*Column) (Ref, bool) {
-	qualifier := c.Table.Name.Name
+	isQualified := c.Table.Name.Name != ""
 	b.Meter.Work(len(columns))
 	columns = slices.DeleteFunc(columns, func(x *Column) bool {
-		return x == nil || qualifier != "" && !b.sameName(x.Source, x.Source.Name, qualifier)
+		return x == nil || isQualified && !b.isNamedBy(x.Source, c.Table)
 	})
 	column, matches := b.findColumn(columns, c.Name.Name)
 	return Ref{Column: column}, matches > 0

@@ -6,6 +6,11 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 )
 
 // endpointsFile returns the path of the file that lists the endpoints, or "".
@@ -80,9 +85,22 @@ func (s *Store) Promote(ctx context.Context, m Member) error {
 	return nil
 }
 
-// RemoveMember removes a member. etcd refuses if the others that run would not be a majority.
+// RemoveMember removes a member. etcd refuses if the others that run would not be a majority. That
+// refusal takes about ten seconds.
 func (s *Store) RemoveMember(ctx context.Context, m Member) error {
-	if _, err := s.client.MemberRemove(ctx, m.ID); err != nil {
+	// etcd counts a member as running only once it has been connected for five seconds, so it also
+	// refuses just after another one has joined or restarted.
+	const interval, maxAttempts = time.Second, 10
+	attempts := 0
+	err := retry.Poll(ctx, interval, func() (bool, error) {
+		_, err := s.client.MemberRemove(ctx, m.ID)
+		attempts++
+		if errors.Is(err, rpctypes.ErrUnhealthy) && attempts < maxAttempts {
+			return false, nil
+		}
+		return true, err
+	})
+	if err != nil {
 		return fmt.Errorf("remove the etcd member %s: %w", m.PeerURL, ctxError(ctx, err))
 	}
 	return nil

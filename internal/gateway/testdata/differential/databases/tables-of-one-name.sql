@@ -20,6 +20,8 @@ UPDATE wide.spread SET n = (SELECT SUM(ta.same.n + tb.same.n) FROM ta.same JOIN 
 SELECT * FROM wide.spread ORDER BY id
 
 USE wide
+SELECT id FROM spread WHERE EXISTS (SELECT 1 FROM tb.spread GROUP BY tb.spread.id HAVING tb.spread.id = wide.spread.id) ORDER BY 1
+WITH spread AS (SELECT * FROM same) SELECT id FROM wide.spread WHERE EXISTS (SELECT 1 FROM spread WHERE spread.id = wide.spread.id) ORDER BY 1
 INSERT INTO spread SELECT * FROM tb.spread ON DUPLICATE KEY UPDATE n = wide.spread.n * 100 + tb.spread.n
 SELECT * FROM spread ORDER BY id
 CREATE TRIGGER spread_changed AFTER UPDATE ON spread FOR EACH ROW UPDATE same SET n = NEW.n WHERE id = 1
