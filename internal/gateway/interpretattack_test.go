@@ -374,7 +374,9 @@ func (b *fixture) callerLacksDefinersPrivileges(t *testing.T) {
 	root := connect(t, b.addr, "bank")
 	expectAll(t, root, "CREATE TABLE counter (id int PRIMARY KEY, n int)", "INSERT INTO counter VALUES (1, 0)",
 		"CREATE TABLE mover (id int PRIMARY KEY) SHARD BY (id)", "INSERT INTO mover VALUES (1)")
-	b.newUser(t, "clerk", "EXECUTE ON bank.*", "INSERT, UPDATE ON bank.counter", "SELECT, UPDATE ON bank.mover")
+	expectAll(t, root, "CREATE VIEW own_name AS SELECT DATABASE() AS name",
+		"CREATE FUNCTION `rank`(n int) RETURNS int DETERMINISTIC RETURN n + 1")
+	b.newUser(t, "clerk", "EXECUTE, LOCK TABLES ON bank.*", "INSERT, UPDATE ON bank.counter", "SELECT, UPDATE ON bank.mover")
 	c := b.login(t, "clerk", "bank")
 	const count = "SELECT n FROM counter => "
 	for i, test := range []struct{ outcome, body, check string }{
@@ -388,6 +390,8 @@ func (b *fixture) callerLacksDefinersPrivileges(t *testing.T) {
 		{"1235 ", "UPDATE mover SET id = 4", "SELECT id FROM mover => 1"},
 		{"1235 ", "SHOW TABLES LIKE 'vault'; UPDATE counter SET n = FOUND_ROWS()", count + "2"},
 		{"", "SHOW COLUMNS FROM counter", count + "2"},
+		{"1235 ", "UPDATE counter SET n = (SELECT LENGTH(name) FROM own_name)", count + "2"},
+		{"1370 ", "UPDATE counter SET n = `rank`(n)", count + "2"},
 	} {
 		name := fmt.Sprintf("goes_on%d()", i)
 		// The last statement makes the gateway run the procedure.
@@ -396,6 +400,9 @@ func (b *fixture) callerLacksDefinersPrivileges(t *testing.T) {
 		expectAll(t, c, test.outcome+"CALL "+name)
 		expectAll(t, root, test.check)
 	}
+	expectAll(t, root, "CREATE PROCEDURE locked_out() BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; "+
+		"DELETE FROM mover; END")
+	expectAll(t, c, "LOCK TABLES mover WRITE", "1235 CALL locked_out()", "UNLOCK TABLES")
 }
 
 // viewKeepsItsDefiner reads views whose query the gateway puts into the statement.

@@ -3,6 +3,7 @@ package backend
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -11,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -140,6 +142,10 @@ func (r *Statement) admitDefiner() error {
 	if p.Effects != nil && p.Effects.NeedsFoundRows {
 		return b.refuseForDefiner("a trigger, function or view that reads the previous FOUND_ROWS()")
 	}
+	// It also has its own default database.
+	if p.Uses&(props.HidesDatabaseUse|props.UsesDatabaseCharset) != 0 {
+		return b.refuseForDefiner("DATABASE() in a view or a default, or the character set of the default database")
+	}
 	// A write can also pass on a value, as in SET pin = (@p := pin).
 	if p.Class != plan.Write || p.Effects.Changes() {
 		b.hasSecrets = true
@@ -211,10 +217,23 @@ func (b *Backend) listsLessForCaller(listing *plan.Need) bool {
 }
 
 // CheckDenial returns a refusal if a server has denied a statement of stored code, and may have
-// done so only because it has run as the caller. A handler must not let the code go on without that
-// statement. Otherwise CheckDenial returns err. p is nil for a statement without a plan.
+// done so only because of the way in which the gateway has run it, such as with the caller's
+// account. A handler must not let the code go on without that statement. Otherwise CheckDenial
+// returns err. p is nil for a statement without a plan.
 func (b *Backend) CheckDenial(p *plan.Plan, err error) error {
-	if b.definer == nil || !isServersDenial(err) || b.isDeniedToDefiner(p) {
+	if b.definer == nil {
+		return err
+	}
+	// The definer's procedure reads a table of its own, which the caller cannot lock.
+	if b.Tx.locked && errno.Is(err, errno.TableNotLocked, errno.TableLockedForRead) {
+		return b.refuseForDefiner("a statement with the definer's privileges under LOCK TABLES")
+	}
+	// rewrite.Qualify misses a stored function that has the name of a built-in one in some version.
+	// The server then looks for it in the database of the definer's procedure.
+	if denial, ok := errors.AsType[*wire.MySQLError](err); ok && denial.Errno == errno.RoutineAccessDenied {
+		return &DeniedCallError{denial}
+	}
+	if !isServersDenial(err) || b.isDeniedToDefiner(p) {
 		return err
 	}
 	return errcode.New(errcode.Unsupported,

@@ -28,7 +28,7 @@ func (b *Backend) describeAsDefiner(
 	if err != nil {
 		return nil, nil, err
 	}
-	c, err := b.connectScratch(b.WaitContext(), sh, ep, b.definerIdentity, b.Class, nil)
+	c, err := b.connectScratch(b.WaitContext(), sh, ep, b.definerIdentity, b.Class, b.Settings)
 	if err != nil {
 		return nil, nil, b.ConnectError(ep, err)
 	}
@@ -39,10 +39,11 @@ func (b *Backend) describeAsDefiner(
 		return nil, nil, errcode.Wrap(errcode.ServerLost, err, ep.Addr)
 	}
 	c.Release()
+	// This connection lacks the session's temporary tables, so the execution has to decide.
 	p := b.Tx.find(sh)
 	mayHaveTemporary := p != nil && (p.tempTables || p.Conn.Dirty)
 	if err != nil && mayHaveTemporary {
-		return nil, nil, b.refuseForDefiner("a PREPARE that may need a temporary table and a table of the definer")
+		return nil, nil, nil
 	}
 	return params, cols, err
 }

@@ -16,9 +16,11 @@ import (
 // are qualified with database, and all tables and sequences that it names.
 func Qualify(stmt parse.Statement, sql []byte, mode parse.Mode, database string) (_ []byte, tables []grant.Object) {
 	var edits parse.Edits
+	var changed []parse.Span
 	// The whole name can be longer than its identifier, as in .t.
 	qualify := func(whole, identifier parse.Span) {
 		edits.Replace(whole, " "+value.Ident(database)+"."+string(identifier.Text(sql)))
+		changed = append(changed, whole)
 	}
 	addTable := func(t parse.TableName) {
 		tables = append(tables, grant.Object{Database: cmp.Or(t.Schema.Name, database), Table: t.Name.Name})
@@ -26,6 +28,7 @@ func Qualify(stmt parse.Statement, sql []byte, mode parse.Mode, database string)
 			qualify(t.Span, t.Name.Span)
 		}
 	}
+	named := stmt // its select items have names that the client or a later clause can see
 	var expressions []cteScope
 	var read []parse.TableName
 	parse.Walk(stmt, func(n parse.Node) bool {
@@ -46,6 +49,12 @@ func Qualify(stmt parse.Statement, sql []byte, mode parse.Mode, database string)
 			}
 		case *parse.InsertStmt:
 			addTable(x.Table)
+			if x.Query != nil { // ON DUPLICATE KEY UPDATE also sees its WITH clause
+				expressions = appendScopes(expressions, semantics.ClausesOf(x.Query).With, x, mode)
+			}
+			if x.Query != nil && len(x.Returning) == 0 {
+				named = x.Query
+			}
 		case *parse.TableRef:
 			read = append(read, x.Table)
 		case *parse.CallStmt:
@@ -66,6 +75,7 @@ func Qualify(stmt parse.Statement, sql []byte, mode parse.Mode, database string)
 			addTable(t)
 		}
 	}
+	KeepNames(&edits, named, sql, changed, mode)
 	return edits.Apply(nil, sql), tables
 }
 

@@ -560,11 +560,19 @@ func (r *Runner) dropDatabaseOfColumns(edits *parse.Edits, tree parse.Statement,
 		case *parse.TableRef:
 			hasName := cmp.Or(x.Alias.Name, x.Table.Name.Name) == view
 			hasNamesake = hasNamesake || hasName && r.databaseOf(x.Table) != database
+		case *parse.Derived:
+			hasNamesake = hasNamesake || x.Alias.Name == view
+		case *parse.TableFunc:
+			hasNamesake = hasNamesake || x.Alias.Name == view
+		case parse.Query:
+			isNamesake := func(cte parse.CTE) bool { return cte.Name.Name == view }
+			with := semantics.ClausesOf(x).With
+			hasNamesake = hasNamesake || with != nil && slices.ContainsFunc(with.CTEs, isNamesake)
 		}
 		return true
 	})
 	if hasQualifier && hasNamesake {
-		return refuse("view " + view + " beside a table of the same name in another database, without an alias")
+		return refuse("view " + view + " beside another table of the same name, without an alias")
 	}
 	return nil
 }

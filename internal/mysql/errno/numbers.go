@@ -39,6 +39,7 @@ const (
 	TargetTableRead        = 1093 // ER_UPDATE_TABLE_USED
 	NoSuchThread           = 1094 // ER_NO_SUCH_THREAD: KILL of a session that has already ended
 	KillDenied             = 1095 // ER_KILL_DENIED_ERROR
+	TableLockedForRead     = 1099 // ER_TABLE_NOT_LOCKED_FOR_WRITE
 	TableNotLocked         = 1100 // ER_TABLE_NOT_LOCKED
 	WrongDatabaseName      = 1102 // ER_WRONG_DB_NAME
 	SelectTooBig           = 1104 // ER_TOO_BIG_SELECT

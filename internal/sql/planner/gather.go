@@ -120,8 +120,7 @@ func (g *gatherer) correlatesHavingWithMerged(block *semantics.Block) (found boo
 	usesMerged := func(n parse.Node) bool {
 		ref, _ := n.(*parse.ColumnRef)
 		if c := block.Unit.Refs[ref].Column; c != nil && c.Source.Block == block && c.Source.Query != nil {
-			isEvaluatedFirst := g.parts.RouteOf[c.Source] != nil || c.Source.Query.Limit != nil
-			found = found || !isEvaluatedFirst
+			found = found || g.parts.RouteOf[c.Source] == nil && mayBeMerged(c.Source.Query)
 		}
 		return !found
 	}
@@ -133,6 +132,16 @@ func (g *gatherer) correlatesHavingWithMerged(block *semantics.Block) (found boo
 		return !isSubquery
 	})
 	return found
+}
+
+// mayBeMerged reports whether a server can merge a derived table into the query around it, instead
+// of evaluating it first.
+func mayBeMerged(q *semantics.Query) bool {
+	block := q.Unparen().Block
+	if block == nil || q.Limit != nil { // a UNION has no block
+		return false
+	}
+	return !block.Grouped() && !block.Distinct()
 }
 
 // writeQueries sets the tables and the final query of the Gather.

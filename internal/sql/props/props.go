@@ -140,6 +140,9 @@ func (e Env) Derive(s Statement) Properties {
 		ReplicaSafe: e.replicaSafe(s, uses, effects),
 		SameServer:  sameServer(s, uses, code),
 	}
+	if code.callsDatabase {
+		p.Uses |= HidesDatabaseUse
+	}
 	p.ReadColumns, p.ReadsServerFilled = e.readColumns(s, uses)
 	// A read on one server sees one clock by itself, and is never replayed.
 	usesClock := e.usesClock(s, uses)

@@ -22,6 +22,9 @@ type finder struct {
 	called *source
 	// These are true if any of the code has a handler, or calls FOUND_ROWS().
 	hasHandlers, readsFoundRows bool
+	// callsDatabase is true if a view, a default or a generated column has DATABASE(). Unlike a
+	// routine, it gets the default database of the statement.
+	callsDatabase bool
 	// databases has the names of those that the code belongs to, and "" if some has none.
 	databases []string
 
@@ -127,6 +130,7 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 	for i := 0; t != nil && f.mode.MariaDB && i < len(t.Columns); i++ {
 		if c := &t.Columns[i]; c.Generated != "" {
 			f.checkGenerated(db, c)
+			f.noteDatabaseCall(tokensOf(c.Generated, "", f.mode))
 		}
 	}
 	// Reading a table runs no other code.
@@ -140,6 +144,7 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 	if t.View != nil {
 		query := tokensOf(t.View.Definition, "", f.mode)
 		f.checkView(db, query)
+		f.noteDatabaseCall(query)
 		f.views++
 		f.scan(db, query, write, true)
 		f.views--
@@ -151,12 +156,22 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 	}
 	for i := range t.Columns {
 		if c := &t.Columns[i]; c.DefaultIsExpr {
-			f.scan(db, tokensOf(c.Default, "", f.mode), false, true)
+			expression := tokensOf(c.Default, "", f.mode)
+			f.scan(db, expression, false, true)
+			f.noteDatabaseCall(expression)
 			// Only the client's statement has a tree that shows which defaults it uses.
 			if f.depth+f.views > 0 {
 				f.checkDefault(db, c)
 			}
 		}
+	}
+}
+
+// noteDatabaseCall sets callsDatabase if a definition has that call.
+func (f *finder) noteDatabaseCall(definition parse.Cursor) {
+	for i, x := range definition {
+		isCall := definition.At(i+1).Word == "("
+		f.callsDatabase = f.callsDatabase || isCall && Function(x.Word).Is(Database)
 	}
 }
 

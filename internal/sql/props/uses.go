@@ -34,6 +34,7 @@ const (
 	ReturnsExpression                    // INSERT ... RETURNING of more than plain columns
 	UsesServerSequence                   // NEXTVAL(s) and the other functions of a MariaDB sequence
 	UsesDatabaseCharset                  // @@character_set_database or @@collation_database, also implicitly
+	HidesDatabaseUse                     // DATABASE() in a view or a default; only Env.Derive finds it
 )
 
 // UsesOf returns the session features that a statement uses.
