@@ -20,10 +20,14 @@ func (b *Backend) Describe(to Target, text *pool.Statement) (params, cols []wire
 	return params, cols, err
 }
 
-// describeAsDefiner is Describe for the dynamic SQL of a definer, on a connection of that user.
+// describeAsDefiner is Describe for the dynamic SQL of a definer, on a connection of that user. If
+// that connection cannot tell, it returns no definitions and leaves any error to the execution.
 func (b *Backend) describeAsDefiner(
 	sh *discovery.Shard, text *pool.Statement,
 ) (params, cols []wire.Column, err error) {
+	if b.Tx.locked { // that connection could wait for the session's own locks
+		return nil, nil, nil
+	}
 	ep, err := b.Endpoint(sh, false)
 	if err != nil {
 		return nil, nil, err
@@ -39,7 +43,7 @@ func (b *Backend) describeAsDefiner(
 		return nil, nil, errcode.Wrap(errcode.ServerLost, err, ep.Addr)
 	}
 	c.Release()
-	// This connection lacks the session's temporary tables, so the execution has to decide.
+	// This connection lacks the session's temporary tables.
 	p := b.Tx.find(sh)
 	mayHaveTemporary := p != nil && (p.tempTables || p.Conn.Dirty)
 	if err != nil && mayHaveTemporary {
