@@ -376,7 +376,8 @@ func (b *fixture) callerLacksDefinersPrivileges(t *testing.T) {
 		"CREATE TABLE mover (id int PRIMARY KEY) SHARD BY (id)", "INSERT INTO mover VALUES (1)")
 	expectAll(t, root, "CREATE VIEW own_name AS SELECT DATABASE() AS name",
 		"CREATE FUNCTION `rank`(n int) RETURNS int DETERMINISTIC RETURN n + 1")
-	b.newUser(t, "clerk", "EXECUTE, LOCK TABLES ON bank.*", "INSERT, UPDATE ON bank.counter", "SELECT, UPDATE ON bank.mover")
+	b.newUser(t, "clerk", "EXECUTE, LOCK TABLES ON bank.*", "INSERT, UPDATE ON bank.counter",
+		"SELECT, UPDATE ON bank.mover")
 	c := b.login(t, "clerk", "bank")
 	const count = "SELECT n FROM counter => "
 	for i, test := range []struct{ outcome, body, check string }{
