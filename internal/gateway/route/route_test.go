@@ -114,7 +114,7 @@ func TestFind(t *testing.T) {
 func TestNamedLockShard(t *testing.T) {
 	snap := snapshot()
 	for _, want := range []string{"main", "shop", ""} { // the unsharded database first, then the first sharded one
-		sh, err := new(Router).NamedLockShard(snap)
+		sh, err := (&Router{Scope: new(Scope)}).NamedLockShard(snap)
 		if want == "" {
 			expectResult(t, "no keyspaces", "", err, "", errcode.NotReady)
 			break
