@@ -328,9 +328,14 @@ func (r *Runner) inContext(d datum, s *program.SQL, at parse.Span, showsItems bo
 func (r *Runner) printsNumber(s *program.SQL, at parse.Span) bool {
 	parent := parentOf(s.Tree, at)
 	if call, ok := parent.(*parse.FuncCall); ok && (call.Name == "CAST" || call.Name == "CONVERT") {
-		return slices.Contains([]string{"", "CHAR", "CHARACTER", "NCHAR", "BINARY"}, call.CastType)
+		return castsToString(call)
 	}
 	return !addsInterval(parent) && r.isReadAsString(s, at, false)
+}
+
+// castsToString reports whether a CAST or CONVERT returns a string. CONVERT ... USING has no type.
+func castsToString(call *parse.FuncCall) bool {
+	return slices.Contains([]string{"", "CHAR", "CHARACTER", "NCHAR", "BINARY"}, call.CastType)
 }
 
 func addsInterval(n parse.Node) (ok bool) {
@@ -418,7 +423,15 @@ func (r *Runner) isString(s *program.SQL, e parse.Expr) bool {
 	case *parse.ColumnRef:
 		t := r.columnOf(s.Tree, program.Ref{Use: program.Compared, Column: x.Name.Name})
 		return t != nil && !takesNumber(t)
+	// The string variables beside a call of a function have already taken one of these forms.
+	case *parse.Collate:
+		return true
+	case *parse.Variable:
+		return !x.System && slices.Contains(r.hidden, x.Name)
 	case *parse.FuncCall:
+		if (x.Name == "CAST" || x.Name == "CONVERT") && castsToString(x) {
+			return true
+		}
 		if slices.Contains([]string{"CONCAT", "CONCAT_WS", "LEFT", "RIGHT", "UPPER", "LOWER", "NOW"}, x.Name) {
 			return true
 		}

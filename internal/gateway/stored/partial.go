@@ -34,7 +34,8 @@ func (f *frame) runWithin(step Step, tree parse.Statement) Outcome {
 	// errors.
 	ignores := out.Plan != nil && out.Plan.Class == plan.Write && props.IgnoresErrors(tree)
 	if out.Err == nil && f.isInStrictWrite && ignores {
-		if failure := f.strictError(f.raised[raised:], errno.BadNull, errno.NoDefault); failure != nil {
+		failure := f.strictError(f.raised[raised:], errno.BadNull, errno.NoDefault, errno.DataTooLong)
+		if failure != nil {
 			out.Err = &undoneError{failure, "a write with IGNORE inside a strict statement"}
 		}
 	}

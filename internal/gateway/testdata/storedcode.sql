@@ -1292,3 +1292,9 @@ INSERT INTO qv VALUES (1), (4)
 CREATE FUNCTION qv_plus(x int) RETURNS int READS SQL DATA RETURN x + (SELECT COUNT(*) FROM qv)
 CREATE VIEW qv_view AS SELECT id, qv_plus(id) AS z FROM qv
 SELECT code.qv_view.id, code.qv_view.z FROM code.qv_view ORDER BY 1
+
+@section a long value under IGNORE in a strict write
+CREATE TABLE lv (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE lv_bits (id int PRIMARY KEY, b bit(10))
+CREATE TRIGGER lv_added BEFORE INSERT ON lv FOR EACH ROW INSERT IGNORE INTO lv_bits VALUES (NEW.id, 1024)
+INSERT INTO lv VALUES (4)

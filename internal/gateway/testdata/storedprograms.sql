@@ -685,3 +685,8 @@ CALL q(50)
 @section refused invalid text for a binary variable on MySQL
 @mysql SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g AFTER INSERT ON u FOR EACH ROW BEGIN DECLARE EXIT HANDLER FOR SQLEXCEPTION SET @i = 1; BEGIN DECLARE n INT DEFAULT 0; DECLARE b BINARY(3) DEFAULT IF(NEW.k <> NEW.k, CONCAT(NEW.s, n), COALESCE(x'00ff80', 'abc')); END; INSERT INTO v VALUES (NEW.id + 100); END
 @mysql INSERT INTO u (id, k, s) VALUES (77, 1, '12')
+
+@section a function's BIT beside a string variable
+SET sql_mode = ''; CREATE FUNCTION f(a int) RETURNS bit(10) READS SQL DATA RETURN 5 + 0 * (SELECT COUNT(*) FROM t)
+SET sql_mode = ''; CREATE PROCEDURE p(s varchar(8) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin, l varchar(8) CHARACTER SET latin1, b varbinary(8)) BEGIN DECLARE r blob; SET r = COALESCE(f(1), s); SELECT HEX(r); SET r = COALESCE(f(1), l, s); SELECT HEX(r); SET r = COALESCE(f(1), b); SELECT HEX(r); END
+CALL p('', 'a', 'b')
