@@ -1278,23 +1278,31 @@ CREATE TRIGGER jl_changed AFTER UPDATE ON jl FOR EACH ROW DELETE FROM jl_pick WH
 UPDATE jl JOIN JSON_TABLE('[1, 4]', '$[*]' COLUMNS (v int PATH '$')) j ON j.v = jl.id SET jl.n = 5
 
 @section the ends of a scale
-CREATE TABLE se (id int PRIMARY KEY, f float(8,2), fine double(18,15), wide double(16,4)) /*!999999 SHARD BY (id) */
-CREATE TABLE se_log (id int PRIMARY KEY, f double, fine varchar(60), wide double(16,4))
-CREATE TRIGGER se_added AFTER INSERT ON se FOR EACH ROW INSERT INTO se_log VALUES
+CREATE TABLE ends (id int PRIMARY KEY, f float(8,2), fine double(18,15), wide double(16,4)) /*!999999 SHARD BY (id) */
+CREATE TABLE ends_log (id int PRIMARY KEY, f double, fine varchar(60), wide double(16,4))
+CREATE TRIGGER ends_added AFTER INSERT ON ends FOR EACH ROW INSERT INTO ends_log VALUES
   (NEW.id, GREATEST(NEW.f, 0), CONCAT('at ', NEW.fine), GREATEST(NEW.wide, 0))
-INSERT INTO se VALUES (1, 999999.99, 13.405, 922289323650.0579), (4, -999999.99, 52.52, 0.1)
-CREATE PROCEDURE se_row(v float(8,2)) UPDATE se SET fine = 1 WHERE (wide, id) = (v, 4) OR id = 6
-@mysql @refused CALL se_row(0.1)
+INSERT INTO ends VALUES (1, 999999.99, 13.405, 922289323650.0579), (4, -999999.99, 52.52, 0.1)
+CREATE PROCEDURE ends_row(v float(8,2)) UPDATE ends SET fine = 1 WHERE (wide, id) = (v, 4) OR id = 6
+@mysql @refused CALL ends_row(0.1)
 
 @section columns of a view with their database
-CREATE TABLE qv (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
-INSERT INTO qv VALUES (1), (4)
-CREATE FUNCTION qv_plus(x int) RETURNS int READS SQL DATA RETURN x + (SELECT COUNT(*) FROM qv)
-CREATE VIEW qv_view AS SELECT id, qv_plus(id) AS z FROM qv
-SELECT code.qv_view.id, code.qv_view.z FROM code.qv_view ORDER BY 1
+CREATE TABLE qualified (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+INSERT INTO qualified VALUES (1), (4)
+CREATE FUNCTION qualified_plus(x int) RETURNS int READS SQL DATA RETURN x + (SELECT COUNT(*) FROM qualified)
+CREATE VIEW qualified_view AS SELECT id, qualified_plus(id) AS z FROM qualified
+SELECT code.qualified_view.id, code.qualified_view.z FROM code.qualified_view ORDER BY 1
 
 @section a long value under IGNORE in a strict write
-CREATE TABLE lv (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
-CREATE TABLE lv_bits (id int PRIMARY KEY, b bit(10))
-CREATE TRIGGER lv_added BEFORE INSERT ON lv FOR EACH ROW INSERT IGNORE INTO lv_bits VALUES (NEW.id, 1024)
-INSERT INTO lv VALUES (4)
+CREATE TABLE overlong (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE overlong_bits (id int PRIMARY KEY, b bit(10))
+CREATE TRIGGER overlong_added BEFORE INSERT ON overlong FOR EACH ROW INSERT IGNORE INTO overlong_bits VALUES (NEW.id, 1024)
+INSERT INTO overlong VALUES (4)
+
+@section warnings of several shards for different handlers
+CREATE TABLE unordered (id int PRIMARY KEY, k int NOT NULL, s char(1)) /*!999999 SHARD BY (id) */
+CREATE TABLE unordered_source (id int PRIMARY KEY)
+CREATE TRIGGER unordered_fills AFTER INSERT ON unordered_source FOR EACH ROW BEGIN
+  DECLARE CONTINUE HANDLER FOR 1048 SET @last = 'null'; DECLARE CONTINUE HANDLER FOR 1265 SET @last = 'long';
+  INSERT IGNORE INTO unordered VALUES (NEW.id, 1, 'ab'), (4, NULL, 'a'), (NEW.id + 1, 1, 'ab'); END
+@refused INSERT INTO unordered_source VALUES (1)
