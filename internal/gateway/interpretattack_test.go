@@ -44,6 +44,8 @@ func TestStoredCodeAttacks(t *testing.T) {
 		t.Run("hidden variables", b.hiddenVariablesStaySecret)
 		t.Run("caller's privileges", b.definerLacksCallersPrivileges)
 		t.Run("definer's privileges", b.callerLacksDefinersPrivileges)
+		t.Run("restricted caller", b.codeForRestrictedCaller)
+		t.Run("values on the connection", b.definerLeavesNoValues)
 		t.Run("view", b.viewKeepsItsDefiner)
 		t.Run("written view", b.writtenViewKeepsItsDefiner)
 		t.Run("each row once", b.eachRowFiresOnce)
@@ -148,7 +150,8 @@ func (b *fixture) visibleTextHasNoSecret(t *testing.T) {
 		{"1690 ", "DO GET_LOCK(CONCAT(EXP(p)), 0)"},
 		{"1690 ", "SELECT IS_FREE_LOCK(CONCAT(EXP(p))) INTO n"},
 		{"1690 ", "SELECT SQL_CALC_FOUND_ROWS EXP(p) FROM vault WHERE id = 4 LIMIT 1"},
-		{"1235 ", "CREATE TEMPORARY TABLE near.copied SELECT EXP(p) v"},
+		{"1690 ", "CREATE TEMPORARY TABLE near.copied SELECT EXP(p) v"},
+		{"1690 ", "CREATE TABLE near.copied (PRIMARY KEY (v)) SELECT EXP(p) v"},
 		{"1690 ", "SET @s = CONCAT('SELECT EXP(', p, ') FROM near.migrated WHERE EXP(', p, ')'); " + dynamic},
 		{"1690 ", "SET div_precision_increment = EXP(p)"},
 		{"", "SELECT SQL_CALC_FOUND_ROWS 1 INTO n FROM vault, (SELECT 1 UNION SELECT 2) two WHERE id = 4 LIMIT 1; " +
@@ -156,7 +159,7 @@ func (b *fixture) visibleTextHasNoSecret(t *testing.T) {
 		{"", "SELECT SQL_CALC_FOUND_ROWS 1 INTO n FROM vault, (SELECT 1 UNION SELECT 2) two WHERE id = 4 LIMIT 1; " +
 			"CALL needs_two()"},
 		{"1235 ", "INSERT INTO till VALUES (99, last_found())"},
-		{"1235 ", "BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; TRUNCATE blind; END"},
+		{"", "TRUNCATE blind"},
 		// The argument n is older than the definer's value.
 		{"", "SHOW TABLES FROM near WHERE n = 0"},
 		{"", "IF GET_LOCK(CONCAT('job', n), 0) THEN DO RELEASE_LOCK(CONCAT('job', n)); END IF"},
@@ -388,7 +391,7 @@ func (b *fixture) callerLacksDefinersPrivileges(t *testing.T) {
 		{"", "SET @n = 1; PREPARE s FROM 'UPDATE counter SET n = n + ?'; EXECUTE s USING @n", count + "3"},
 		{"", "UPDATE counter SET n = (WITH till AS (SELECT * FROM till) SELECT COUNT(*) + 2 FROM till WHERE id < 0)",
 			count + "2"},
-		{"1235 ", "UPDATE mover SET id = 4", "SELECT id FROM mover => 1"},
+		{"", "UPDATE mover SET id = 4", "SELECT id FROM mover => 4"},
 		{"1235 ", "SHOW TABLES LIKE 'vault'; UPDATE counter SET n = FOUND_ROWS()", count + "2"},
 		{"", "SHOW COLUMNS FROM counter", count + "2"},
 		{"1235 ", "UPDATE counter SET n = (SELECT LENGTH(name) FROM own_name)", count + "2"},

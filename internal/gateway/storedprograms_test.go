@@ -44,6 +44,9 @@ func TestStoredPrograms(t *testing.T) {
 		for i := range schemas {
 			t.Run(fmt.Sprint("schema", i), func(t *testing.T) {
 				p := newProgramPair(t, storedgen.NewSchema(testenv.Rand(t), flavor == servers.MariaDB), single, b.addr)
+				if i%3 == 2 {
+					p.restrictCaller(t)
+				}
 				for j := range programs {
 					t.Run(fmt.Sprint("program", j), func(t *testing.T) {
 						total++
@@ -108,10 +111,11 @@ type programPair struct {
 	// defined has the definitions that exist, by kind and name. Shrinking keeps most of them.
 	defined            map[string]string
 	hasMariaDBFunction bool
+	caller             string // the user of the sessions; root is the definer
 }
 
 func newProgramPair(t *testing.T, schema *storedgen.Schema, single, gateway string) *programPair {
-	p := &programPair{schema: schema, addrs: [2]string{single, gateway}, defined: map[string]string{}}
+	p := &programPair{schema: schema, addrs: [2]string{single, gateway}, defined: map[string]string{}, caller: "root"}
 	for i, addr := range p.addrs {
 		p.admins[i] = connect(t, addr, "app")
 	}
@@ -122,6 +126,18 @@ func newProgramPair(t *testing.T, schema *storedgen.Schema, single, gateway stri
 	p.both(t, "SET timestamp = 1600000000")
 	p.both(t, schema.Create...)
 	return p
+}
+
+// restrictCaller gives the sessions a user who may only call routines and use the rows of the
+// schema's tables. Temporary tables and DDL then need the definer, and so do the statements that
+// follow them.
+func (p *programPair) restrictCaller(t *testing.T) {
+	p.caller = "caller"
+	p.both(t, "CREATE USER caller", "GRANT EXECUTE ON app.* TO caller")
+	t.Cleanup(func() { p.both(t, "DROP USER caller") })
+	for _, table := range p.schema.Tables {
+		p.both(t, "GRANT SELECT, INSERT, UPDATE, DELETE ON "+table+" TO caller")
+	}
 }
 
 func (p *programPair) both(t *testing.T, statements ...string) {
@@ -214,7 +230,13 @@ func (p *programPair) run(t *testing.T, marked []string) programOutcome {
 	}
 	var sessions [2]*client.Conn
 	for i, addr := range p.addrs {
-		sessions[i] = connect(t, addr, "app")
+		var err error
+		sessions[i], err = client.Dial(t.Context(), client.Config{
+			Addr: addr, User: p.caller, Database: "app", MultiStatements: true, DeprecateEOF: true,
+		})
+		if err != nil {
+			t.Fatalf("connect to %s: %v", addr, err)
+		}
 		mustExec(t, sessions[i], storedgen.Start)
 		defer sessions[i].Close()
 		defer runLine(sessions[i], "ROLLBACK") // closing does not wait for the locks to be released

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
@@ -33,6 +34,30 @@ func (b *Backend) ActAs(definer *users.Account) (restore func()) {
 		b.definer = nil
 	}
 	return func() { b.definer = outer }
+}
+
+// UseAccount makes the following statements run on other connections, which log in as account,
+// until restore is called. The session must have no transaction. The connections that have its
+// temporary tables or locks are set aside, so the statements must not need those.
+func (b *Backend) UseAccount(account *users.Account) (restore func()) {
+	own, definer := b.account.Swap(account), b.definer
+	b.txMu.Lock()
+	defer b.txMu.Unlock()
+	kept := b.Tx.shardSessions
+	b.definer, b.Tx.shardSessions, b.Tx.reserved = nil, nil, false
+	return func() {
+		// With autocommit off, a failed statement keeps its connection, on which the next one would
+		// run.
+		b.Rollback()
+		b.txMu.Lock()
+		defer b.txMu.Unlock()
+		for len(b.Tx.shardSessions) > 0 { // the session's own user must never get these
+			b.Drop(b.Tx.shardSessions[0])
+		}
+		b.Tx.shardSessions, b.Tx.reserved = kept, len(kept) > 0
+		b.definer = definer
+		b.account.Store(own)
+	}
 }
 
 // ActsAsDefiner reports whether the running code runs as another user than its caller.
@@ -57,7 +82,24 @@ func (b *Backend) mayExceedCaller(p *plan.Plan) bool {
 		lacked := b.definer.Grants.OnAnyColumn(n.Database, n.Table) &^ caller.On(n.Database, n.Table)
 		return n.AnyOf&(grant.Update|grant.Delete) != 0 && lacked.Has(grant.Select)
 	})
-	return mayLackSelect || !meetsNeeds(caller, p)
+	return mayLackSelect || !meetsNeeds(caller, p) || !mayMoveRows(caller, p)
+}
+
+// mayMoveRows reports whether grants allow the INSERT and DELETE of each row that p may move to
+// another shard.
+func mayMoveRows(grants grant.Set, p *plan.Plan) bool {
+	allowsMove := func(t *vschema.Table) bool {
+		return grants.On(t.Database.Name, t.Name).Has(grant.Insert | grant.Delete)
+	}
+	switch op := p.Root.(type) {
+	case *plan.Modify:
+		isDenied := func(t *plan.ModifyTarget) bool { return t.Moves && !allowsMove(t.Table) }
+		return !slices.ContainsFunc(op.Targets, isDenied)
+	case *plan.Insert:
+		mayChangeKey := op.Upsert != nil && (op.Upsert.Changes || len(op.Upsert.Copied) > 0)
+		return !mayChangeKey || op.Table.Primary() == nil || allowsMove(op.Table)
+	}
+	return true
 }
 
 // usesDefiner is NeedsDefiner for the statement's own plan.
@@ -65,7 +107,8 @@ func (r *Statement) usesDefiner() bool { return r.NeedsDefiner(cmp.Or(r.authoriz
 
 // canRunAsDefiner reports whether the procedure can run the queries of p.
 func (r *Statement) canRunAsDefiner(p *plan.Plan) bool {
-	if p.Class != plan.Read && p.Class != plan.Write && !p.IsCall {
+	usesRows := p.Class == plan.Read || p.Class == plan.Write || p.IsCall
+	if !usesRows && !createsTemporary(p) {
 		return false
 	}
 	// No agent installs procedures on the source of an import.
@@ -77,12 +120,17 @@ func (r *Statement) canRunAsDefiner(p *plan.Plan) bool {
 	needsInfo := false
 	switch op := p.Root.(type) {
 	case *plan.Insert:
-		needsInfo = op.Upsert != nil
+		// Without it, an upsert must send its rows one at a time, which is the last resort.
+		needsInfo = op.Upsert != nil && !r.b.mayExceedCaller(p) && !r.b.MustHideText()
 	case *plan.Modify:
 		needsInfo = op.Ignore && !op.Delete
 	}
 	lacksCounts := needsInfo && r.b.Class&pool.FoundRows != 0
 	return !isOnSource && !lacksCounts && !r.readsBinary()
+}
+
+func createsTemporary(p *plan.Plan) bool {
+	return p.Class == plan.DDL && p.Uses&props.CreatesTempTable != 0
 }
 
 // meetsNeeds reports whether the servers let an account with these grants run p.
@@ -146,12 +194,27 @@ func (r *Statement) admitDefiner() error {
 	if p.Uses&(props.HidesDatabaseUse|props.UsesDatabaseCharset) != 0 {
 		return b.refuseForDefiner("DATABASE() in a view or a default, or the character set of the default database")
 	}
-	// A write can also pass on a value, as in SET pin = (@p := pin).
-	if p.Class != plan.Write || p.Effects.Changes() {
+	if b.passesOnValues(p) {
 		b.hasSecrets = true
 		b.exceedsCaller = b.exceedsCaller || !b.account.Load().Grants.Covers(b.definer.Grants)
 	}
 	return nil
+}
+
+// passesOnValues reports whether later statements of the code can get values that p reads.
+func (b *Backend) passesOnValues(p *plan.Plan) bool {
+	switch {
+	case p.Effects.Changes(): // as in SET pin = (@p := pin)
+		return true
+	// The caller's account may read any temporary table, but on one server it would find none that
+	// the code drops again.
+	case p.Class == plan.Write:
+		return b.Tx.HasCreatedTemporary()
+	case createsTemporary(p):
+		reads := slices.ContainsFunc(p.Needs, func(n plan.Need) bool { return n.AnyOf.Has(grant.Select) })
+		return reads || b.dependsOnAccount(p)
+	}
+	return true
 }
 
 // HasReadSecrets reports whether the command may have read values that the caller may not see.
@@ -176,7 +239,8 @@ func (b *Backend) AdmitVisibleText() error {
 // AdmitVisibleDDL is AdmitVisibleText for DDL. Migrations compute its text from their reads.
 // Without a query, that text only describes objects which the caller may change too.
 func (b *Backend) AdmitVisibleDDL(p *plan.Plan, hasQuery bool) error {
-	if !hasQuery && meetsNeeds(b.account.Load().Grants, p) {
+	r := &Statement{b: b, snap: b.Route.Snapshot()}
+	if r.NeedsDefiner(p) || !hasQuery && meetsNeeds(b.account.Load().Grants, p) {
 		return nil
 	}
 	return b.AdmitVisibleText()
@@ -237,9 +301,8 @@ func (b *Backend) CheckDenial(p *plan.Plan, err error) error {
 		return err
 	}
 	return errcode.New(errcode.Unsupported,
-		"DDL or another statement that only the definer may run, in stored code that a gateway runs,",
-		"grant the caller its privileges too, such as CREATE TEMPORARY TABLES, DROP for TRUNCATE, "+
-			"or INSERT and DELETE for a row that moves")
+		"this statement, which only the definer may run, in stored code that a gateway runs,",
+		"grant the caller its privileges too")
 }
 
 // isServersDenial reports whether a server has found that an account lacks a privilege.

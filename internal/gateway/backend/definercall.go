@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -35,6 +36,10 @@ type definerCall struct {
 	// A CALL has any number of results. Any other statement has one if hasRows is set.
 	isCall, hasRows bool
 	oldInsertID     uint64
+	// mode is the one in which the gateway has read the text.
+	mode parse.Mode
+	// leavesValues is true if the statement assigns user variables of the gateway.
+	leavesValues bool
 }
 
 // prepareCall returns the call for a query on sh, or nil if the caller's privileges suffice.
@@ -46,13 +51,21 @@ func (r *Statement) prepareCall(ctx context.Context, sh *discovery.Shard, q exec
 	if sh.Keyspace.IsSource() {
 		return nil, b.admitAsCaller(r.plan)
 	}
-	tree, err := parse.Parse(q.SQL, b.Mode)
+	return r.newCall(ctx, sh, q, b.Mode)
+}
+
+// newCall returns the call for a query on sh, whose connection will have the given mode.
+func (r *Statement) newCall(
+	ctx context.Context, sh *discovery.Shard, q exec.Query, mode parse.Mode,
+) (*definerCall, error) {
+	b := r.b
+	tree, err := parse.Parse(q.SQL, mode)
 	if err != nil {
 		return nil, b.refuseForDefiner("a statement that the gateway cannot parse")
 	}
-	call := &definerCall{identity: r.identity(sh.Keyspace.Name)}
+	call := &definerCall{identity: r.identity(sh.Keyspace.Name), mode: mode}
 	switch x := props.Body(tree).(type) {
-	case parse.Query, *parse.ExplainStmt:
+	case parse.Query, *parse.ExplainStmt, *parse.ShowStmt:
 		call.hasRows = true
 	case *parse.InsertStmt:
 		call.hasRows = len(x.Returning) > 0
@@ -62,27 +75,86 @@ func (r *Statement) prepareCall(ctx context.Context, sh *discovery.Shard, q exec
 		call.hasRows = len(x.Returning) > 0
 	case *parse.CallStmt:
 		call.isCall = true
-	case *parse.DoStmt:
+	case *parse.DoStmt, *parse.SetStmt:
+	case *parse.DDLStmt:
+		// The binlog would have any other DDL with the default database of the procedure.
+		if !x.Temporary {
+			return nil, b.refuseForDefiner("this kind of statement")
+		}
 	default:
 		return nil, b.refuseForDefiner("this kind of statement")
 	}
-	leavesValues := false
 	parse.Walk(tree, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case parse.Query:
 			call.hasRows = call.hasRows && semantics.ClausesOf(x).Into == nil
-		case *parse.Variable: // the caller's own stored code could read the gateway's variables later
-			isGatewaysOwn := !x.System && strings.HasPrefix(x.Name, "_pelorus")
-			leavesValues = leavesValues || isGatewaysOwn && q.Write
+		case *parse.Variable:
+			if isGatewaysOwn := !x.System && strings.HasPrefix(x.Name, "_pelorus"); isGatewaysOwn && q.Write {
+				call.leavesValues = true
+				r.noteLeftVariable(x.Name)
+			}
 		}
 		return true
 	})
-	if leavesValues {
-		return nil, b.refuseForDefiner("a write whose new key the gateway must read back")
-	}
 	// A procedure has its own default database, which MySQL does not let it change.
-	call.qualified, call.tables = rewrite.Qualify(tree, q.SQL, b.Mode, sh.Database.DBName)
+	call.qualified, call.tables = rewrite.Qualify(tree, q.SQL, mode, sh.Database.DBName)
 	return call, r.awaitDefiner(ctx, sh)
+}
+
+// noteLeftVariable records a user variable through which a write passes a value of its row to the
+// gateway, such as its new key.
+func (r *Statement) noteLeftVariable(name string) {
+	r.b.txMu.Lock()
+	defer r.b.txMu.Unlock()
+	if !slices.Contains(r.leftVariables, name) {
+		r.leftVariables = append(r.leftVariables, strings.Clone(name))
+	}
+}
+
+// clearLeftVariables must follow a statement, whether it fails or not. The caller could otherwise
+// read those variables through the dynamic SQL of its own stored code.
+func (r *Statement) clearLeftVariables() {
+	if len(r.leftVariables) > 0 {
+		r.b.ClearVariables(r.leftVariables)
+		r.leftVariables = nil
+	}
+}
+
+// proxyOn returns what runs the statements of a workspace as the definer on c, which is the
+// session's connection to sh. It returns nil if the caller's privileges suffice.
+func (r *Statement) proxyOn(c *pool.Conn, sh *discovery.Shard) (gather.Proxy, error) {
+	b := r.b
+	if !r.usesDefiner() {
+		return nil, nil
+	}
+	// The connection then has no default database, and so no place for the tables.
+	if !b.mayEnter(sh.Database) {
+		return nil, b.refuseForDefiner("a query across shards in a database in which the caller has no privilege")
+	}
+	return func(ctx context.Context, sql []byte, hasSessionMode bool, f func([][]byte)) (wire.OK, error) {
+		mode := b.Mode
+		if !hasSessionMode {
+			mode = mode.WithSQLMode("")
+		}
+		q := exec.Query{SQL: sql, Lock: true} // it must not take the transaction's snapshot
+		call, err := r.newCall(ctx, sh, q, mode)
+		if err != nil {
+			return wire.OK{}, err
+		}
+		text, err := r.textOfCall(ctx, c, sh, q, call)
+		if err != nil {
+			return wire.OK{}, err
+		}
+		rows, err := b.openCall(c, call, c.Send(ctx, text))
+		if err != nil {
+			return wire.OK{}, err
+		}
+		for rows.Next() {
+			f(rows.Values())
+		}
+		err = rows.Close()
+		return rows.OK(), err
+	}, nil
 }
 
 // textOfCall prepares c for a call, and returns the call's text. This takes a round trip.
@@ -97,6 +169,8 @@ func (r *Statement) textOfCall(
 	if err != nil {
 		return nil, err
 	}
+	// In autocommit mode, the connection is back in its pool before clearLeftVariables.
+	c.Dirty = c.Dirty || call.leavesValues
 	key, locks := c.Pool().RecordKey(), q.Write || q.Lock
 	var sql []byte
 	if needsProcedure(call.identity, sh, q) {
@@ -121,7 +195,7 @@ func (r *Statement) sealedSender(c *pool.Conn, call *definerCall) client.Interce
 	}
 	return func(ctx context.Context, sql string, _ client.ExecFunc) (wire.OK, error) {
 		c.Intercept(nil) // afterFailedCall uses Exec too
-		set := &definerCall{identity: call.identity}
+		set := &definerCall{identity: call.identity, mode: call.mode}
 		secret, err := r.fetchSecret(ctx, c, set)
 		if err != nil {
 			return wire.OK{}, err
@@ -141,7 +215,7 @@ func (r *Statement) sealedSender(c *pool.Conn, call *definerCall) client.Interce
 func (r *Statement) fetchSecret(ctx context.Context, c *pool.Conn, call *definerCall) ([]byte, error) {
 	// Only a change of LAST_INSERT_ID() shows that the statement has generated a value.
 	insertID := "LAST_INSERT_ID(0)"
-	if readsInsertID(r.plan) {
+	if readsInsertID(cmp.Or(r.plan, r.described)) {
 		insertID = "LAST_INSERT_ID()"
 	}
 	c.Prepend(redo.NewSecret)
@@ -158,7 +232,7 @@ func (r *Statement) fetchSecret(ctx context.Context, c *pool.Conn, call *definer
 	isForeign := slices.ContainsFunc(strings.Split(sqlMode, ","), func(flag string) bool {
 		return flag == "MSSQL" || flag == "ORACLE"
 	})
-	readsAlike := r.b.Mode.WithSQLMode(sqlMode) == r.b.Mode && clientcharset.Check(row[2].String()) == nil
+	readsAlike := call.mode.WithSQLMode(sqlMode) == call.mode && clientcharset.Check(row[2].String()) == nil
 	if isForeign || !readsAlike {
 		return nil, denyCall("the sql_mode or the character set of the server connection is not supported here")
 	}
@@ -178,7 +252,7 @@ func (r *Statement) checkHiddenTables(
 		return nil
 	}
 	for _, t := range tables {
-		schema := r.b.schemaIn(sh, r.plan, t.Database)
+		schema := r.b.schemaIn(sh, cmp.Or(r.plan, r.described), t.Database)
 		if schema == nil || schema.Table(t.Table) == nil {
 			continue
 		}

@@ -257,12 +257,7 @@ func (r *Statement) finishQuery(c *pool.Conn, rows response, err error) {
 	r.b.AddConditions(c, err)
 	if err == nil && rows.OK().Warnings > 0 {
 		r.b.txMu.Lock()
-		if call, isCall := rows.(*definerRows); isCall {
-			room := max(MaxWarnings-len(r.Warnings), 0)
-			r.Warnings = append(r.Warnings, call.warnings[:min(len(call.warnings), room)]...)
-		} else {
-			r.Warnings = r.b.Warnings(c, r.Warnings)
-		}
+		r.Warnings = r.b.warningsOf(c, rows, r.Warnings)
 		r.b.txMu.Unlock()
 	}
 	if r.plan == nil {
@@ -303,4 +298,14 @@ func (b *Backend) LockHolders() map[uint32]uint32 {
 		out[server], _ = key.(uint32)
 	}
 	return out
+}
+
+// warningsOf appends the warnings of the response that c has just ended to list.
+func (b *Backend) warningsOf(c *pool.Conn, rows response, list []Warning) []Warning {
+	call, isCall := rows.(*definerRows)
+	if !isCall {
+		return b.Warnings(c, list)
+	}
+	room := max(MaxWarnings-len(list), 0)
+	return append(list, call.warnings[:min(len(call.warnings), room)]...)
 }

@@ -47,6 +47,7 @@ type finisher struct {
 	shard *discovery.Shard
 	conn  *pool.Conn
 	owner *ShardSession // set if conn is the session's own connection
+	proxy gather.Proxy  // set if conn lacks the privileges of the running code
 	space *gather.Workspace
 	quota *gather.Quota
 
@@ -81,7 +82,7 @@ func (r *Statement) Finisher(ctx context.Context, op *plan.Gather) (_ exec.Finis
 	f.space = gather.NewWorkspace(f.conn.Conn, f.conn.SettingsSQL(), f.owner != nil)
 	// The tables are in the default database, which an input on the same connection can change.
 	f.database = f.conn.Database()
-	f.space.Enter = f.enter
+	f.space.Enter, f.space.Proxy = f.enter, f.proxy
 	if err := r.setClock(ctx, f.conn, false); err != nil { // key filters run before the final query
 		return nil, f.Close(err)
 	}
@@ -129,11 +130,12 @@ func (f *finisher) connect(ctx context.Context, op *plan.Gather) error {
 		return err
 	}
 	if sh := r.sessionShard(shards, choice); op.Session && sh != nil {
-		// The caller could see the rows on their way into the temporary tables.
-		if r.usesDefiner() {
-			return b.refuseForDefiner("a gather that needs the session's temporary tables or transaction")
-		}
 		if f.owner, err = b.Join(ctx, Target{sh, choice}, false); err != nil {
+			return err
+		}
+		// The session may have joined the shard for another of its databases.
+		f.shard = cmp.Or(sh.Database.On(f.owner.shard), f.owner.shard)
+		if f.proxy, err = r.proxyOn(f.owner.Conn, f.shard); err != nil {
 			return err
 		}
 		if err := b.BeginOn(b.ctx, f.owner); err != nil {
@@ -141,7 +143,7 @@ func (f *finisher) connect(ctx context.Context, op *plan.Gather) error {
 		}
 		b.noteLockWaits(f.owner, r.plan)
 		f.owner.finishedGather = true
-		f.conn, f.shard = f.owner.Conn, f.owner.shard
+		f.conn = f.owner.Conn
 		return nil
 	}
 	for _, sh := range shards { // the inputs may not need a shard that is down
@@ -273,10 +275,18 @@ func (f *finisher) Describe(ctx context.Context, sql []byte) ([]gather.Column, e
 		return nil, err
 	}
 	// A column that is derived from a user variable gets the variable's type.
-	if err := f.r.b.PushState(f.conn, f.r.described); err != nil {
+	if err := f.r.b.pushState(f.conn, f.r.described, f.sender()); err != nil {
 		return nil, err
 	}
 	return f.space.Describe(ctx, sql)
+}
+
+// sender returns what hides the values of user variables from the connection's user, or nil.
+func (f *finisher) sender() client.Interceptor {
+	if f.proxy == nil {
+		return nil
+	}
+	return f.r.sealedSender(f.conn, &definerCall{identity: f.r.identity(f.shard.Keyspace.Name), mode: f.r.b.Mode})
 }
 
 func (f *finisher) Final(
@@ -299,7 +309,13 @@ func (f *finisher) Final(
 		b.track(c, true)
 	}
 	q := exec.Query{SQL: sql}
-	rows, err := r.receive(ctx, c, q, r.send(ctx, c, f.shard, q, nil))
+	var call *definerCall
+	if f.proxy != nil {
+		if call, err = r.prepareCall(ctx, f.shard, q); err != nil {
+			return nil, err
+		}
+	}
+	rows, err := r.receive(ctx, c, q, r.send(ctx, c, f.shard, q, call))
 	if err != nil {
 		return nil, err
 	}
@@ -310,14 +326,14 @@ func (f *finisher) Final(
 		}
 		if rows.OK().Warnings > 0 {
 			from := len(r.Warnings)
-			r.Warnings = b.Warnings(c, r.Warnings)
+			r.Warnings = b.warningsOf(c, rows, r.Warnings)
 			// The messages name temporary tables and columns that the client does not know.
 			for i := from; i < len(r.Warnings); i++ {
 				r.Warnings[i].Text = rename(r.Warnings[i].Text)
 			}
 		}
 		if found != nil {
-			*found, err = readFoundRows(ctx, c.Conn)
+			*found, err = b.foundRows(c, rows)
 		}
 		return err
 	}}, nil
@@ -383,7 +399,11 @@ func (r *Statement) ColumnTypes(ctx context.Context, ref exec.ShardRef, query []
 		if err := b.selectDatabase(b.WaitContext(), p, to.Shard.Database); err != nil {
 			return nil, err
 		}
-		columns, err := gather.Describe(ctx, p.Conn.Conn, query)
+		proxy, err := r.proxyOn(p.Conn, to.Shard)
+		if err != nil {
+			return nil, err
+		}
+		columns, err := gather.Describe(ctx, p.Conn.Conn, proxy, query)
 		if err != nil {
 			return nil, r.handleTxnError(p, err, false)
 		}

@@ -20,6 +20,7 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 	r.plan, r.authorized = p, p
 	r.source = sql
 	defer func() { r.source = nil }()
+	defer r.clearLeftVariables()
 	defer r.resetClocks()
 	// Binary rows need FLOAT values with all their digits; see readsBinary.
 	if s, ok := sink.(interface{ Binary() bool }); ok {

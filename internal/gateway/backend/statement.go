@@ -64,6 +64,8 @@ type Statement struct {
 	duplicate *duplicateRow
 	// missedDuplicate is true once such a row was gone when the statement tried to lock it.
 	missedDuplicate bool
+	// leftVariables is guarded by Backend.txMu; see noteLeftVariable.
+	leftVariables []string
 	// depth is the number of open savepoints of the statement.
 	depth int
 	// now is the value of NOW() in microseconds since the epoch, or 0; see setClock.

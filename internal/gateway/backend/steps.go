@@ -100,6 +100,9 @@ func (r *Statement) Validate(ctx context.Context, ref exec.ShardRef, sql []byte)
 // Diagnostics implements dml.Session.
 func (r *Statement) Diagnostics() *[]Warning { return &r.Warnings }
 
+// HasInfoStrings implements dml.Session.
+func (r *Statement) HasInfoStrings() bool { return !r.usesDefiner() }
+
 // CountsMatchedRows implements dml.Session.
 func (r *Statement) CountsMatchedRows() bool { return r.b.Class&pool.FoundRows != 0 }
 

@@ -76,6 +76,8 @@ type Statement struct {
 	Plan     *plan.Plan // nil before planning
 	// DefinesCode is true if the statement creates or alters a view or stored code.
 	DefinesCode bool
+	// RunsAsDefiner is true for a step of stored code that must use the connections of its definer.
+	RunsAsDefiner bool
 }
 
 // State is what the attempts and steps of one client statement share. The session sets it to the
@@ -83,8 +85,8 @@ type Statement struct {
 type State struct {
 	// definer is the other user whom the DEFINER clause has named, or nil. See BecomeDefiner.
 	definer        *users.Account
-	runsAsDefiner  bool
-	changesRoutine bool // see checkRoutineDDL
+	restoreAccount func() // set between BecomeDefiner and LeaveDefiner
+	changesRoutine bool   // see checkRoutineDDL
 
 	direct   *ddldriver.Direct // set between BeginDirect and Publish
 	event    *Statement        // likewise, if it is about an event

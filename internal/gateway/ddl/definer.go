@@ -117,9 +117,13 @@ func (r *Runner) ownerFor(q Statement) (*users.Account, error) {
 const ownerTimeout = 10 * time.Second
 
 // BecomeDefiner makes the rest of the attempt use the server accounts of the definer that
-// ResolveDefiner has found, if that is another user. The session must have no transaction. See
-// LeaveDefiner.
+// ResolveDefiner has found, if that is another user, or those that q.RunsAsDefiner asks for. The
+// session must have no transaction. See LeaveDefiner.
 func (r *Runner) BecomeDefiner(q Statement) error {
+	if q.RunsAsDefiner {
+		r.stmt.restoreAccount = r.back.UseAccount(r.meta.User.Account())
+		return nil
+	}
 	definer := r.stmt.definer
 	if definer == nil {
 		return nil
@@ -136,19 +140,14 @@ func (r *Runner) BecomeDefiner(q Statement) error {
 				"it needs "+n.AnyOf.String()+" in database "+n.Database+" to create the object")
 		}
 	}
-	r.back.SetAccount(definer)
-	r.stmt.runsAsDefiner = true
+	r.stmt.restoreAccount = r.back.UseAccount(definer)
 	return nil
 }
 
 // LeaveDefiner undoes BecomeDefiner at the end of an attempt.
 func (r *Runner) LeaveDefiner() {
-	if !r.stmt.runsAsDefiner {
-		return
+	if r.stmt.restoreAccount != nil {
+		r.stmt.restoreAccount()
+		r.stmt.restoreAccount = nil
 	}
-	// With autocommit off, a failed statement keeps its connection, on which the next one would
-	// run.
-	r.back.Rollback()
-	r.back.SetAccount(r.meta.User.Account())
-	r.stmt.runsAsDefiner = false
 }

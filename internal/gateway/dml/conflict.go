@@ -384,6 +384,11 @@ func (ins *inserter) countRestart() (earlier int) {
 // update runs the assignments of an upsert as an UPDATE of the existing row. The UPDATE moves the
 // row, maintains its lookup rows and checks its keys.
 func (ins *inserter) update(ctx context.Context, row *insertRow, existing conflict) error {
+	if ins.lacksChangedCount() {
+		return errcode.New(errcode.Unsupported,
+			"with CLIENT_FOUND_ROWS, an upsert that changes a key or reads other shards in another user's stored code",
+			"use separate INSERT and UPDATE statements there, or grant the caller the privileges for it")
+	}
 	if err := ins.checkTriggersTriable(row, existing); err != nil {
 		return err
 	}

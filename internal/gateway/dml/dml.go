@@ -94,6 +94,8 @@ type Session interface {
 	SetInsertID(id uint64)
 	// CountsMatchedRows reports whether the client has set CLIENT_FOUND_ROWS.
 	CountsMatchedRows() bool
+	// HasInfoStrings reports whether the responses of the shards have their info strings.
+	HasInfoStrings() bool
 	// Prepared reports whether the client runs the statement with COM_STMT_EXECUTE.
 	Prepared() bool
 }
@@ -106,7 +108,22 @@ type Warning struct {
 	State string // SQLSTATE; known only for errors
 	// IsFromFunction is true if a stored function has raised it, under an sql_mode of its own.
 	IsFromFunction bool
+	// Order tells stored code whether one server would list the statement's warnings alike.
+	Order WarningOrder
 }
+
+// WarningOrder relates the order of a statement's warnings to that on one server.
+type WarningOrder uint8
+
+const (
+	// ServersOrder is the order of one server.
+	ServersOrder WarningOrder = iota
+	// AnyOrder is for a statement that lets a server take its rows in any order.
+	AnyOrder
+	// OtherOrder is for a statement that fixes the order of its rows. Its warnings can have
+	// another, because they come from several shards and steps, and not all name their row.
+	OtherOrder
+)
 
 // Once calls do and memoizes its result, or returns the result from an earlier attempt of the
 // statement. Use it for side effects that survive a rollback and for values that must not change on

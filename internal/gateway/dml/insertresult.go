@@ -47,6 +47,13 @@ const maxOrderedRuns = 100
 
 // divide returns the statements for rows, in the order in which they are to be sent.
 func (ins *inserter) divide(rows []*insertRow) (parts []*shardInsert) {
+	// The count of affected rows tells what has happened to one row, but not to several.
+	if ins.lacksChangedCount() {
+		for _, row := range rows {
+			parts = append(parts, &shardInsert{shard: row.shard, rows: []*insertRow{row}})
+		}
+		return parts
+	}
 	byShard := map[exec.ShardRef][]*insertRow{}
 	var runs []*shardInsert // of consecutive rows on one shard
 	for i, row := range rows {
@@ -67,6 +74,12 @@ func (ins *inserter) divide(rows []*insertRow) (parts []*shardInsert) {
 		parts = append(parts, &shardInsert{shard: shard, rows: byShard[shard]})
 	}
 	return parts
+}
+
+// lacksChangedCount reports whether the responses to an upsert count the existing rows that it has
+// left unchanged like those that it has written.
+func (ins *inserter) lacksChangedCount() bool {
+	return ins.op.Upsert != nil && ins.session.CountsMatchedRows() && !ins.session.HasInfoStrings()
 }
 
 // send writes rows to their shards and adds the responses to the totals. allNew is true if each row

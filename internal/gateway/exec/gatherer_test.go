@@ -51,7 +51,7 @@ func (f *serverSession) Interrupted() error        { return nil }
 func (f *serverSession) Catalog() *catalog.Catalog { return f.catalog }
 
 func (f *serverSession) ColumnTypes(ctx context.Context, sh exec.ShardRef, query []byte) ([]gather.Column, error) {
-	return gather.Describe(ctx, f.conns[f.resolve(sh)], query)
+	return gather.Describe(ctx, f.conns[f.resolve(sh)], nil, query)
 }
 
 func (f *serverSession) Finisher(ctx context.Context, _ *plan.Gather) (exec.Finisher, error) {

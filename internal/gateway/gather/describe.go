@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -51,23 +52,26 @@ func DescribeUnlocked(ctx context.Context, c *client.Conn, settings string, quer
 	if err := w.flush(ctx); err != nil {
 		return nil, err
 	}
-	return Describe(ctx, c, query)
+	return Describe(ctx, c, nil, query)
 }
 
 // Describe returns the columns of a query, which must have LIMIT 0 and distinct column names.
 // Result metadata lacks collations and ENUM members, so Describe creates a temporary table from
-// the query and reads its definition. It leaves the connection's settings unchanged.
-func Describe(ctx context.Context, c *client.Conn, query []byte) (columns []Column, err error) {
+// the query and reads its definition. It leaves the connection's settings unchanged. proxy may be
+// nil.
+func Describe(ctx context.Context, c *client.Conn, proxy Proxy, query []byte) (columns []Column, err error) {
 	// IGNORE keeps strict mode from turning the query's warnings into errors.
 	create := "CREATE TEMPORARY TABLE " + describeTable + " (" + rowDefinition + ") ENGINE=InnoDB IGNORE AS "
-	if _, err := c.Exec(ctx, create+string(query)); err != nil {
+	if _, err := queryAll(ctx, c, proxy, create+string(query), true); err != nil {
 		return nil, err
 	}
 	defer func() {
 		restore := "SET character_set_results = @_pelorus_results, sql_select_limit = @_pelorus_limit, " +
 			"sql_mode = @_pelorus_mode"
 		drop := "DROP TEMPORARY TABLE " + describeTable
-		err = cmp.Or(err, pipeline(c, []statement{{[]byte(restore), anyWarnings}, {[]byte(drop), anyWarnings}}))
+		err = cmp.Or(err, pipeline(c, []statement{
+			{sql: []byte(restore), warnings: anyWarnings}, {sql: []byte(drop), warnings: anyWarnings},
+		}))
 	}()
 	// The session's settings could convert or cut short the output of SHOW, change its quoting, or
 	// reject the incomplete rows of readMembers.
@@ -78,7 +82,7 @@ func Describe(ctx context.Context, c *client.Conn, query []byte) (columns []Colu
 		return nil, err
 	}
 	// information_schema does not list temporary tables.
-	_, rows, err := c.QueryAll(ctx, "SHOW FULL COLUMNS FROM "+describeTable)
+	rows, err := queryAll(ctx, c, proxy, "SHOW FULL COLUMNS FROM "+describeTable, false)
 	if err != nil {
 		return nil, err
 	}
@@ -111,11 +115,33 @@ func Describe(ctx context.Context, c *client.Conn, query []byte) (columns []Colu
 	return columns, err
 }
 
+// queryAll returns the rows of a statement, which proxy runs unless it is nil.
+func queryAll(
+	ctx context.Context, c *client.Conn, proxy Proxy, sql string, hasSessionMode bool,
+) (rows [][]client.Value, err error) {
+	if proxy == nil {
+		_, rows, err = c.QueryAll(ctx, sql)
+		return rows, err
+	}
+	_, err = proxy(ctx, []byte(sql), hasSessionMode, func(values [][]byte) {
+		row := make([]client.Value, len(values))
+		for i, v := range values {
+			row[i] = bytes.Clone(v)
+		}
+		rows = append(rows, row)
+	})
+	return rows, err
+}
+
 // ResultColumns returns the result metadata of a query over the workspace's tables, without running
 // it. The workspace must be Ready.
 func (w *Workspace) ResultColumns(ctx context.Context, query []byte) ([]wire.Column, error) {
 	if err := w.enter(ctx); err != nil {
 		return nil, err
+	}
+	if w.Proxy != nil { // the connection's own user would prepare the query
+		return nil, errcode.New(errcode.Unsupported,
+			"PREPARE of this query across shards in another user's stored code", "run the query without PREPARE")
 	}
 	s, err := w.conn.Prepare(ctx, string(query))
 	if err != nil {
@@ -185,5 +211,5 @@ func (w *Workspace) Describe(ctx context.Context, query []byte) ([]Column, error
 	if err := w.enter(ctx); err != nil {
 		return nil, err
 	}
-	return Describe(ctx, w.conn, query)
+	return Describe(ctx, w.conn, w.Proxy, query)
 }

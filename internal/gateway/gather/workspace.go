@@ -33,6 +33,11 @@ const (
 	maxReusedBytes = 4 << 20
 )
 
+// Proxy runs a statement on a connection with the privileges of another user than the connection's,
+// who cannot see its text. It calls f for each row. hasSessionMode is false while the connection
+// has a sql_mode of this package, none of which changes how a server parses statements.
+type Proxy func(ctx context.Context, sql []byte, hasSessionMode bool, f func(row [][]byte)) (wire.OK, error)
+
 // Workspace is a set of temporary tables on one connection. It queues statements and sends them
 // together, so that small tables are created and filled in a single round trip. Its Writers may be
 // used concurrently.
@@ -40,6 +45,8 @@ type Workspace struct {
 	// Enter, unless it is nil, is called before each round trip. It restores the default database
 	// of the connection.
 	Enter func(context.Context) error
+	// Proxy, unless it is nil, runs each statement that has values or names an application's table.
+	Proxy Proxy
 
 	conn     *client.Conn
 	settings string
@@ -60,6 +67,8 @@ type statement struct {
 	sql []byte
 	// warnings is how many warnings the statement may cause without having changed a value.
 	warnings int
+	// isPublic is true if the statement needs no Proxy.
+	isPublic bool
 }
 
 const anyWarnings = 1 << 16
@@ -73,7 +82,7 @@ func NewWorkspace(conn *client.Conn, settings string, shared bool) *Workspace {
 
 func (w *Workspace) push(sql ...string) {
 	for _, s := range sql {
-		w.queue = append(w.queue, statement{[]byte(s), anyWarnings})
+		w.queue = append(w.queue, statement{sql: []byte(s), warnings: anyWarnings, isPublic: true})
 	}
 }
 
@@ -116,7 +125,7 @@ func (w *Workspace) create(t *Table, indexed bool) {
 	if limitWait {
 		w.push("SET lock_wait_timeout = 30")
 	}
-	w.queue = append(w.queue, statement{t.createSQL(indexed), anyWarnings})
+	w.queue = append(w.queue, statement{sql: t.createSQL(indexed), warnings: anyWarnings})
 	if limitWait {
 		w.push("SET lock_wait_timeout = DEFAULT")
 	}
@@ -160,7 +169,7 @@ func (w *Workspace) flush(ctx context.Context) error {
 	if w.err == nil {
 		// pipeline bypasses the client's handling of contexts, so closing the socket interrupts it.
 		stop := context.AfterFunc(ctx, func() { _ = w.conn.Kill() }) // it may be closed already
-		w.err = pipeline(w.conn, w.queue)
+		w.err = w.send(ctx, w.queue)
 		stop()
 	}
 	clear(w.queue) // releases the statements
@@ -168,6 +177,32 @@ func (w *Workspace) flush(ctx context.Context) error {
 	w.sentBytes += w.queuedBytes
 	w.queuedBytes = 0
 	return w.err
+}
+
+// send runs statements, and returns the first error.
+func (w *Workspace) send(ctx context.Context, statements []statement) error {
+	if w.Proxy == nil {
+		return pipeline(w.conn, statements)
+	}
+	var first error
+	// As in a pipeline, a failure does not stop the later statements, which restore the settings.
+	for _, s := range statements {
+		var err error
+		switch {
+		case s.isPublic:
+			err = pipeline(w.conn, []statement{s})
+		case first == nil:
+			err = s.check(w.Proxy(ctx, s.sql, false, nil)) // only loading queues such statements
+		}
+		if w.conn.Broken() && !errors.Is(err, errLost) {
+			err = errors.Join(errLost, err)
+		}
+		if errors.Is(err, errLost) {
+			return err
+		}
+		first = cmp.Or(first, err)
+	}
+	return first
 }
 
 func (w *Workspace) enter(ctx context.Context) error {
@@ -200,30 +235,34 @@ func pipeline(c *client.Conn, statements []statement) (first error) {
 		if err != nil {
 			return fmt.Errorf("%w: %w", errLost, err)
 		}
-		first = cmp.Or(first, s.check(packet, c.Caps()))
+		first = cmp.Or(first, s.check(parseResponse(packet, c.Caps())))
 	}
 	return first
 }
 
 // check returns an error unless the response shows that the server stored all values unchanged.
-func (s *statement) check(packet []byte, caps wire.Capability) error {
+func (s *statement) check(ok wire.OK, err error) error {
+	// Rows are loaded without strict mode, so a truncated value shows only as a warning.
+	if err == nil && int(ok.Warnings) > s.warnings {
+		return errcode.Wrap(errcode.GatherValue, errors.New("a value does not fit the type of its column"))
+	}
+	// Error 1062 would make no sense to a client that sent a SELECT.
+	if errno.Is(err, errno.DuplicateEntry) {
+		return errcode.Wrap(errcode.GatherValue, errors.New("two shards returned the same value of a unique key"))
+	}
+	return err
+}
+
+// parseResponse returns the content of an OK packet, or the error in an ERR packet.
+func parseResponse(packet []byte, caps wire.Capability) (wire.OK, error) {
 	if !wire.IsErr(packet) {
-		// Rows are loaded without strict mode, so a truncated value shows only as a warning.
-		ok, err := wire.ParseOK(packet, caps)
-		if err == nil && int(ok.Warnings) > s.warnings {
-			return errcode.Wrap(errcode.GatherValue, errors.New("a value does not fit the type of its column"))
-		}
-		return err
+		return wire.ParseOK(packet, caps)
 	}
 	server, err := wire.ParseErr(packet)
 	if err != nil {
-		return err
+		return wire.OK{}, err
 	}
-	// Error 1062 would make no sense to a client that sent a SELECT.
-	if server.Errno == errno.DuplicateEntry {
-		return errcode.Wrap(errcode.GatherValue, errors.New("two shards returned the same value of a unique key"))
-	}
-	return server
+	return wire.OK{}, server
 }
 
 // Copy creates t with the rows of from, which must be complete and have the same column types.
@@ -233,8 +272,9 @@ func (w *Workspace) Copy(ctx context.Context, t, from *Table, rows int64) error 
 	defer w.mu.Unlock()
 	w.create(t, rows >= minIndexedRows)
 	// The row numbers are copied too, which keeps the order.
-	return w.submit(ctx, statement{fmt.Appendf(nil, "INSERT INTO %s (%s) SELECT %s FROM %s",
-		value.Ident(t.Name), t.columnList(), from.columnList(), value.Ident(from.Name)), anyWarnings})
+	sql := fmt.Appendf(nil, "INSERT INTO %s (%s) SELECT %s FROM %s",
+		value.Ident(t.Name), t.columnList(), from.columnList(), value.Ident(from.Name))
+	return w.submit(ctx, statement{sql: sql, warnings: anyWarnings})
 }
 
 // endLoad queues the return to the session's settings.
@@ -258,6 +298,10 @@ func (w *Workspace) Ready(ctx context.Context) error {
 // Scan runs a query with the session's settings and calls f for each row.
 func (w *Workspace) Scan(ctx context.Context, sql []byte, f func(row [][]byte)) error {
 	if err := w.Ready(ctx); err != nil {
+		return err
+	}
+	if w.Proxy != nil {
+		_, err := w.Proxy(ctx, sql, true, f)
 		return err
 	}
 	rows, err := w.conn.QueryBytes(ctx, sql)

@@ -13,7 +13,8 @@ import (
 )
 
 // Qualify returns a statement in which the tables, sequences and routines of the default database
-// are qualified with database, and all tables and sequences that it names.
+// are qualified with database, and all tables and sequences that it uses. Of DDL, it covers only
+// the statements that create or drop a temporary table.
 func Qualify(stmt parse.Statement, sql []byte, mode parse.Mode, database string) (_ []byte, tables []grant.Object) {
 	var edits parse.Edits
 	var changed []parse.Span
@@ -54,6 +55,22 @@ func Qualify(stmt parse.Statement, sql []byte, mode parse.Mode, database string)
 			}
 			if x.Query != nil && len(x.Returning) == 0 {
 				named = x.Query
+			}
+		case *parse.DDLStmt:
+			for _, t := range x.Tables {
+				if t.Schema.Name == "" {
+					qualify(t.Span, t.Name.Span)
+				}
+			}
+			if x.Like.Name.Name != "" {
+				addTable(x.Like)
+			}
+			if x.Query != nil {
+				named = x.Query
+			}
+		case *parse.ShowStmt:
+			if x.Table.Name.Name != "" && x.DB.Name == "" {
+				addTable(x.Table)
 			}
 		case *parse.TableRef:
 			read = append(read, x.Table)

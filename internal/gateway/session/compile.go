@@ -41,6 +41,8 @@ type query struct {
 	uses     *rewrite.Result
 
 	plan *plan.Plan
+	// runsAsDefiner is ddl.Statement.RunsAsDefiner. The authorize stage sets it.
+	runsAsDefiner bool
 }
 
 // parse sets t.tree unless t has one. It is the package's only call of the parser, so no text is

@@ -23,6 +23,7 @@ import (
 func (q *query) forDDL() ddl.Statement {
 	return ddl.Statement{
 		SQL: q.sql, Slots: q.slots, Tree: q.tree, Snapshot: q.snap, Plan: q.plan, DefinesCode: definesCode(q.tree),
+		RunsAsDefiner: q.runsAsDefiner,
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/meta"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -338,8 +339,41 @@ func (u *user) mayLendPrivileges(x *parse.DDLStmt, database string) bool {
 	})
 }
 
+// mayLeaveSession reports whether q is DDL that has the same effect on other connections than the
+// session's. It commits the transaction first, so only temporary tables and locks can tie it to
+// those.
+func (h codeHost) mayLeaveSession(q *query) (bool, error) {
+	back, p := h.s.back, q.plan
+	x, isDDL := props.Body(q.tree).(*parse.DDLStmt)
+	if !isDDL || p == nil || p.Class != plan.DDL {
+		return false, nil
+	}
+	changesTables := slices.Contains([]string{"TABLE", "INDEX", "SEQUENCE", "VIEW"}, x.Object)
+	isPlain := changesTables && len(x.Opaque) == 0 && rewrite.EndsTransaction(q.tree)
+	if !isPlain || p.Temporary || back.Tx.Locked() {
+		return false, nil
+	}
+	if x.Query != nil {
+		callsCode := p.Uses&props.CallsStored != 0 || isInterpreted(p)
+		changesSession := p.Effects.Changes() || q.uses.Locks != rewrite.NoLocks
+		mayReadTemporary := back.Tx.HasCreatedTemporary() || back.Tx.MayHaveUnknownTemporary()
+		return !callsCode && !changesSession && !mayReadTemporary, nil
+	}
+	for _, t := range append(slices.Clip(x.Tables), x.Like) {
+		if t.Name.Name == "" {
+			continue
+		}
+		isTemporary, err := back.HasTemporary(cmp.Or(t.Schema.Name, back.Route.Scope.Database), t.Name.Name)
+		if isTemporary || err != nil {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
 // checkDefinerStep refuses a step of a definer's code that a server could run with the client's
-// privileges. The gateway has checked only the objects that the statement names.
+// privileges. The gateway has checked only the objects that the statement names. It sets
+// q.runsAsDefiner if the step need not use the client's connections at all.
 func (h codeHost) checkDefinerStep(q *query) error {
 	u := &h.s.user
 	if !u.isOtherDefiner() {
@@ -351,6 +385,10 @@ func (h codeHost) checkDefinerStep(q *query) error {
 	}
 	if definesCode(q.tree) { // the client would become the definer
 		return refuse("the definition of a view or stored code")
+	}
+	var err error
+	if q.runsAsDefiner, err = h.mayLeaveSession(q); q.runsAsDefiner || err != nil {
+		return err
 	}
 	if x, isDDL := props.Body(q.tree).(*parse.DDLStmt); isDDL {
 		if err := h.s.back.AdmitVisibleDDL(q.plan, x.Query != nil); err != nil {

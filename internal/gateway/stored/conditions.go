@@ -141,6 +141,10 @@ func (f *frame) instruction(run func() error) (next jump, wasHandled bool, err e
 		}
 		return jump{}, false, err
 	}
+	if f.orderChoosesHandler(candidates) {
+		f.hasSkippedHandler = f.hasSkippedHandler || f.within == ""
+		return jump{}, false, refuse("a write to several shards whose warnings have different handlers")
+	}
 	// Among several warnings, the last one that has a handler counts.
 	for _, w := range slices.Backward(candidates) {
 		if depth, handler := f.handlerFor(w); handler != nil {

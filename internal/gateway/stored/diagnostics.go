@@ -237,6 +237,9 @@ func (f *frame) diagnostics(x *program.GetDiagnostics, area Last) (map[string]da
 		return nil, raise(errno.InvalidConditionNumber, "Invalid condition number")
 	}
 	w := area.Warnings[i]
+	if orderChoosesItems(x, area.Warnings, w) {
+		return nil, refuse("GET DIAGNOSTICS for one of the different warnings of a write to several shards")
+	}
 	values := map[string]datum{
 		"MYSQL_ERRNO": intDatum(int64(w.Code)), "MESSAGE_TEXT": textDatum(strings.ToValidUTF8(w.Text, "?")),
 		"RETURNED_SQLSTATE": textDatum(cmp.Or(w.State, stateOf(w.Code))),

@@ -11,7 +11,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
-	"github.com/pelorusdb/pelorus/internal/sql/program"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
@@ -65,14 +64,11 @@ func (r *Runner) mayFollowRows(err error) bool {
 func (f *frame) runInOrder(step Step, tree parse.Statement) Outcome {
 	keepsRows := f.within != ""
 	if f.handlers == 0 {
-		return f.run(step)
+		return f.runMarked(step, tree)
 	}
 	restoreVariables, last, raised := f.vars.Checkpoint(), f.session.Last(), slices.Clone(f.raised)
-	out := f.run(step)
+	out := f.runMarked(step, tree)
 	p := out.Plan
-	if out.Err == nil && hasUnorderedWarnings(p, tree) && f.haveSeveralHandlers(f.raised[len(raised):]) {
-		out.Err = refuse("a write to several shards whose warnings have different handlers")
-	}
 	isUndone := p != nil && !out.OutlastsRollback && f.mayFollowRows(out.Err)
 	if !isUndone {
 		return out
@@ -116,27 +112,6 @@ func (f *frame) runInOrder(step Step, tree parse.Statement) Outcome {
 		out.Err = err
 	}
 	return out
-}
-
-// hasUnorderedWarnings reports whether a statement lists its warnings by shard, and not by row. p
-// may be nil.
-func hasUnorderedWarnings(p *plan.Plan, tree parse.Statement) bool {
-	if p == nil || p.Class != plan.Write || p.Fast != nil {
-		return false
-	}
-	_, isInterpreted := p.Root.(*plan.Interpret)
-	return !isInterpreted && !insertsOneRow(tree)
-}
-
-// haveSeveralHandlers reports whether the order of some warnings decides which handler runs.
-func (f *frame) haveSeveralHandlers(warnings []backend.Warning) bool {
-	handlers := map[*program.Handler]bool{}
-	for _, w := range warnings {
-		if _, handler := f.handlerFor(w); handler != nil {
-			handlers[handler] = true
-		}
-	}
-	return len(handlers) > 1
 }
 
 func insertsOneRow(tree parse.Statement) bool {

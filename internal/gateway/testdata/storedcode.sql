@@ -1306,3 +1306,21 @@ CREATE TRIGGER unordered_fills AFTER INSERT ON unordered_source FOR EACH ROW BEG
   DECLARE CONTINUE HANDLER FOR 1048 SET @last = 'null'; DECLARE CONTINUE HANDLER FOR 1265 SET @last = 'long';
   INSERT IGNORE INTO unordered VALUES (NEW.id, 1, 'ab'), (4, NULL, 'a'), (NEW.id + 1, 1, 'ab'); END
 @refused INSERT INTO unordered_source VALUES (1)
+CREATE PROCEDURE unordered_add(n int)
+  INSERT IGNORE INTO unordered VALUES (n, 1, 'ab'), (4, NULL, 'a'), (n + 1, 1, 'ab')
+CREATE PROCEDURE unordered_caller() BEGIN
+  DECLARE CONTINUE HANDLER FOR 1048 SET @last = 'null'; DECLARE CONTINUE HANDLER FOR 1265 SET @last = 'long';
+  START TRANSACTION; CALL unordered_add(1); ROLLBACK; END
+@refused CALL unordered_caller()
+CREATE TABLE unordered_reader (id int PRIMARY KEY)
+CREATE TRIGGER unordered_reads AFTER INSERT ON unordered_reader FOR EACH ROW BEGIN DECLARE e int;
+  INSERT IGNORE INTO unordered VALUES (NEW.id, 1, 'ab'), (4, NULL, 'a'), (NEW.id + 1, 1, 'ab');
+  GET DIAGNOSTICS CONDITION 2 e = MYSQL_ERRNO; UPDATE unordered SET k = e; END
+@refused INSERT IGNORE INTO unordered_reader VALUES (1)
+CREATE PROCEDURE unordered_alike() BEGIN DECLARE CONTINUE HANDLER FOR SQLWARNING
+  GET DIAGNOSTICS CONDITION 1 @number = MYSQL_ERRNO;
+  INSERT IGNORE INTO unordered VALUES (1, 1, 'ab'), (4, 1, 'ab'), (2, 1, 'ab'); SELECT @number; END
+CALL unordered_alike()
+CREATE PROCEDURE unordered_anyhow() BEGIN DECLARE a, b, c text; UPDATE IGNORE unordered SET s = 'ab' LIMIT 3;
+  GET DIAGNOSTICS CONDITION 1 a = MESSAGE_TEXT; SELECT LEFT(a, 30); END
+CALL unordered_anyhow()

@@ -1,0 +1,81 @@
+package gateway
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+)
+
+// codeForRestrictedCaller runs the statements that cannot simply go through the definer's
+// procedure, for a caller who has only EXECUTE.
+func (b *fixture) codeForRestrictedCaller(t *testing.T) {
+	root := connect(t, b.addr, "bank")
+	expectAll(t, root, "CREATE TABLE member (id int PRIMARY KEY, n int, mail int, UNIQUE KEY (mail)) SHARD BY (id)",
+		"CREATE TABLE summary (id int PRIMARY KEY, n int)", "CREATE VIEW members AS SELECT * FROM member",
+		"CREATE FUNCTION twice(n int) RETURNS int DETERMINISTIC RETURN 2 * n")
+	b.newUser(t, "app", "EXECUTE ON bank.*")
+	// Connector/J asks for the count of matched rows by default.
+	c, err := client.Dial(t.Context(), client.Config{
+		Addr: b.addr, User: "app", Password: "pw-app", Database: "bank", MultiStatements: true, FoundRows: true,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	const list = "; SELECT GROUP_CONCAT(id, ':', n, ':', mail ORDER BY id) FROM member"
+	const fresh = "DROP TEMPORARY TABLE IF EXISTS part; CREATE TEMPORARY TABLE part "
+	for i, test := range []struct{ body, want string }{
+		{"UPDATE member SET id = id + 1, mail = mail + 10 WHERE id = 3" + list, "4:1:11,6:2:2"},
+		{"INSERT INTO member VALUES (3, 1, 1), (6, 9, 2), (7, 3, 3) ON DUPLICATE KEY UPDATE n = VALUES(n); " +
+			"SELECT ROW_COUNT()", "4"},
+		{"CREATE TABLE copy (PRIMARY KEY (id)) SELECT id, n FROM member; ALTER TABLE copy ADD m int DEFAULT 2; " +
+			"SELECT SUM(n * m) INTO @n FROM copy; DROP TABLE copy; SELECT @n", "6"},
+		{"START TRANSACTION; UPDATE member SET n = n + 1; " +
+			"SELECT MAX(twice(a.n)) INTO @n FROM member a JOIN member b ON a.n > b.n; COMMIT; SELECT @n", "6"},
+		{fresh + "SELECT id, CONCAT('x', n) AS label FROM members; SELECT MAX(label) FROM part", "x2"},
+		{fresh + "LIKE summary; INSERT INTO part SELECT id, n FROM member; TRUNCATE summary; " +
+			"INSERT INTO summary SELECT part.id, part.n + m.mail FROM part JOIN member m USING (id); " +
+			"TRUNCATE part; SELECT SUM(n) FROM summary", "6"},
+		{fresh + "(id int); INSERT INTO part VALUES (6); " +
+			"SELECT LENGTH(CONCAT(t, part.id)) FROM part JOIN " +
+			"(SELECT id, REPEAT('\\\\', 400000) t FROM member LIMIT 9) d USING (id)", "400001"},
+		{"DO GET_LOCK('job', 0); TRUNCATE member; SELECT RELEASE_LOCK('job')", "1"},
+	} {
+		name := fmt.Sprintf("serves%d()", i)
+		expectAll(t, root, "CREATE PROCEDURE "+name+" BEGIN DELETE FROM member; "+
+			"INSERT INTO member VALUES (3, 1, 1), (6, 2, 2); "+test.body+"; END")
+		// The second call finds the connection and the temporary table of the first.
+		expectAll(t, c, "CALL "+name+" => "+test.want, "CALL "+name+" => "+test.want,
+			"1142 SELECT * FROM member", "1142 TRUNCATE summary", "1142 DROP TABLE summary")
+	}
+}
+
+// definerLeavesNoValues looks for the values with which the gateway has worked on the caller's own
+// connection.
+func (b *fixture) definerLeavesNoValues(t *testing.T) {
+	root, c := connect(t, b.addr, "bank"), b.login(t, "rogue", "near")
+	expectAll(t, root, "CREATE TABLE token (id bigint PRIMARY KEY, home int) SHARD BY (id)",
+		"CREATE TABLE pass (home int, code bigint, n int, PRIMARY KEY (home, code), UNIQUE KEY (n)) SHARD BY (home)",
+		"CREATE PROCEDURE renews() BEGIN DELETE FROM pass; INSERT INTO pass VALUES (1, 1, 1); "+
+			"UPDATE pass SET code = 987653 + code, n = n + 1; DELETE FROM token; END",
+		"CREATE PROCEDURE joins() BEGIN DECLARE p bigint; CREATE TEMPORARY TABLE picked SELECT 4 id; "+
+			"SELECT MAX(v.pin + picked.id) INTO p FROM picked JOIN vault v USING (id); "+
+			"DROP TEMPORARY TABLE picked; END")
+	// The gateway refuses the name of its variable in any text that it sees.
+	expectAll(t, c, "CREATE PROCEDURE pries() SELECT ExtractValue('<a/>', CONCAT('$@_pel', 'orus_key1'))")
+	expectAll(t, c, "CALL bank.renews()", "BEGIN", "CALL bank.renews()", "CALL pries() => ", "ROLLBACK")
+	expectNoSecret(t, c, "CALL bank.renews()", "CALL pries()", "BEGIN", "CALL bank.renews()", "CALL pries()", "COMMIT")
+
+	// The general log has each statement as the process list would show it to the caller.
+	admin := connect(t, b.servers[0].Addr, "")
+	expectAll(t, admin, "SET sql_log_bin = 0", "SET GLOBAL log_output = 'TABLE'", "SET GLOBAL general_log = 1")
+	expectAll(t, c, "CALL bank.joins()")
+	expectAll(t, admin, "SET GLOBAL general_log = 0")
+	sent := allText(t, admin, "SELECT argument FROM mysql.general_log WHERE command_type = 'Query' AND "+
+		"argument LIKE 'INSERT INTO `\\_pelorus%'")
+	if strings.Contains(sent, "987654") {
+		t.Errorf("the caller's connection got the rows of the gather as plain text: %.500s", sent)
+	}
+}
