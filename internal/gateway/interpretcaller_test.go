@@ -13,6 +13,7 @@ import (
 func (b *fixture) codeForRestrictedCaller(t *testing.T) {
 	root := connect(t, b.addr, "bank")
 	expectAll(t, root, "CREATE TABLE member (id int PRIMARY KEY, n int, mail int, UNIQUE KEY (mail)) SHARD BY (id)",
+		"CREATE TABLE score (id int AUTO_INCREMENT PRIMARY KEY, n int) SHARD BY (id)",
 		"CREATE TABLE summary (id int PRIMARY KEY, n int)", "CREATE VIEW members AS SELECT * FROM member",
 		"CREATE FUNCTION twice(n int) RETURNS int DETERMINISTIC RETURN 2 * n")
 	b.newUser(t, "app", "EXECUTE ON bank.*")
@@ -24,12 +25,19 @@ func (b *fixture) codeForRestrictedCaller(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+	expectAll(t, c, "SET ddl_strategy = 'online --postpone'") // it must not apply to the definer
 	const list = "; SELECT GROUP_CONCAT(id, ':', n, ':', mail ORDER BY id) FROM member"
 	const fresh = "DROP TEMPORARY TABLE IF EXISTS part; CREATE TEMPORARY TABLE part "
 	for i, test := range []struct{ body, want string }{
 		{"UPDATE member SET id = id + 1, mail = mail + 10 WHERE id = 3" + list, "4:1:11,6:2:2"},
 		{"INSERT INTO member VALUES (3, 1, 1), (6, 9, 2), (7, 3, 3) ON DUPLICATE KEY UPDATE n = VALUES(n); " +
 			"SELECT ROW_COUNT()", "4"},
+		// Each new row counts as one affected row, as an unchanged one does.
+		{"DELETE FROM score; INSERT INTO score (n) VALUES (1), (2), (3), (4), (5) ON DUPLICATE KEY UPDATE n = 0; " +
+			"SET @id = LAST_INSERT_ID(); SELECT CONCAT(SUM(n), ' ', MIN(id) = @id) FROM score", "15 1"},
+		{"CREATE TABLE numbers (id int PRIMARY KEY, n int); ALTER TABLE numbers MODIFY n bigint; " +
+			"INSERT IGNORE INTO numbers VALUES (1, 99999999999); SELECT n INTO @n FROM numbers; " +
+			"DROP TABLE numbers; SELECT @n", "99999999999"},
 		{"CREATE TABLE copy (PRIMARY KEY (id)) SELECT id, n FROM member; ALTER TABLE copy ADD m int DEFAULT 2; " +
 			"SELECT SUM(n * m) INTO @n FROM copy; DROP TABLE copy; SELECT @n", "6"},
 		{"START TRANSACTION; UPDATE member SET n = n + 1; " +
@@ -50,6 +58,9 @@ func (b *fixture) codeForRestrictedCaller(t *testing.T) {
 		expectAll(t, c, "CALL "+name+" => "+test.want, "CALL "+name+" => "+test.want,
 			"1142 SELECT * FROM member", "1142 TRUNCATE summary", "1142 DROP TABLE summary")
 	}
+	expectAll(t, root, "CREATE PROCEDURE names_database() BEGIN DELETE FROM member; "+
+		"CREATE TEMPORARY TABLE origin (name varchar(64) DEFAULT (DATABASE())); END")
+	expectAll(t, c, "1235 CALL names_database()")
 }
 
 // definerLeavesNoValues looks for the values with which the gateway has worked on the caller's own
@@ -67,6 +78,15 @@ func (b *fixture) definerLeavesNoValues(t *testing.T) {
 	expectAll(t, c, "CREATE PROCEDURE pries() SELECT ExtractValue('<a/>', CONCAT('$@_pel', 'orus_key1'))")
 	expectAll(t, c, "CALL bank.renews()", "BEGIN", "CALL bank.renews()", "CALL pries() => ", "ROLLBACK")
 	expectNoSecret(t, c, "CALL bank.renews()", "CALL pries()", "BEGIN", "CALL bank.renews()", "CALL pries()", "COMMIT")
+
+	// The caller provokes a refusal, which skips the handler that would drop the table.
+	expectAll(t, root, "CREATE PROCEDURE copies() BEGIN "+
+		"DECLARE EXIT HANDLER FOR SQLEXCEPTION DROP TEMPORARY TABLE pins; "+
+		"CREATE TEMPORARY TABLE pins SELECT pin FROM vault; SELECT COUNT(*) INTO @n FROM blind; "+
+		"DROP TEMPORARY TABLE pins; END")
+	thief := b.login(t, "rogue", "bank")
+	expectAll(t, thief, "CREATE TEMPORARY TABLE blind (id int)", "0 CALL copies()")
+	expectNoSecret(t, thief, "SELECT * FROM pins")
 
 	// The general log has each statement as the process list would show it to the caller.
 	admin := connect(t, b.servers[0].Addr, "")

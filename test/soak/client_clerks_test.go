@@ -3,6 +3,7 @@ package soak
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"maps"
@@ -32,6 +33,11 @@ func voucherSchema() []string {
 			"stamps int NOT NULL DEFAULT 0) SHARD BY (id)",
 		"CREATE PROCEDURE IF NOT EXISTS stamp(which bigint) UPDATE voucher SET stamps = stamps + 1 WHERE id = which",
 		"CREATE PROCEDURE IF NOT EXISTS unstamp(which bigint) UPDATE voucher SET stamps = 0 WHERE id = which",
+		// A gateway runs this one, with privileges that the role lacks.
+		"CREATE PROCEDURE IF NOT EXISTS review(which bigint) BEGIN " +
+			"CREATE TEMPORARY TABLE recent SELECT id, stamps FROM voucher WHERE id BETWEEN which - 5 AND which; " +
+			"SELECT memo FROM recent JOIN voucher USING (id) WHERE recent.stamps > 0 ORDER BY id DESC LIMIT 1; " +
+			"DROP TEMPORARY TABLE recent; END",
 	}
 }
 
@@ -54,7 +60,7 @@ func (clients) Clerks(s *soak) client {
 	s.run("security audit table set " + depot + ".voucher --reads --writes")
 	s.setUp(s.DB(depot), "CREATE ROLE filing",
 		"GRANT SELECT (id, memo), INSERT (id, memo) ON voucher TO filing",
-		"GRANT EXECUTE ON PROCEDURE stamp TO filing",
+		"GRANT EXECUTE ON PROCEDURE stamp TO filing", "GRANT EXECUTE ON PROCEDURE review TO filing",
 		fmt.Sprintf("CREATE USER %s IDENTIFIED BY '%s', %s IDENTIFIED BY '%[2]s'", clerk, clerkPassword, deputy),
 		"GRANT filing TO "+clerk+", "+deputy, "SET DEFAULT ROLE filing TO "+clerk)
 	o := newOffice(s)
@@ -175,7 +181,24 @@ func (o *office) file(ctx context.Context, rng *rand.Rand, user string, turn, id
 	if action := forbidden()[format]; action != "" {
 		expectEntry(action, audit.Denied)
 	}
+	if turn%4 == 0 {
+		return review(ctx, conn, user, id)
+	}
 	return nil
+}
+
+// review finds a stamped voucher through a temporary table, and then closes conn.
+func review(ctx context.Context, conn *sql.Conn, user string, id int) error {
+	// The session keeps the server connection of that table, and would end with it.
+	defer conn.Raw(func(any) error { return driver.ErrBadConn }) //nolint:errcheck // it returns that error
+	memos, err := queryRows(ctx, conn, fmt.Sprintf("CALL review(%d)", id))
+	if hasNumber(err, errno.NotSupportedYet) {
+		return fmt.Errorf("%w: the review of %s is refused: %w", errWrong, user, err)
+	}
+	if err == nil && !slices.Equal(memos, []string{user}) {
+		return fmt.Errorf("%w: the review of voucher %d of %s has found %q", errWrong, id, user, memos)
+	}
+	return err
 }
 
 func isDenial(err error) bool {

@@ -195,8 +195,9 @@ func (b *Backend) analyze(p *ShardSession, w *WriteRecord) keyed.Write {
 		return b.schemaIn(p.shard, pl, cmp.Or(qualifier, p.database))
 	}
 	// A definerCall reports only a generated insert ID, but the analysis of an upsert would take 0
-	// to mean that no row was written.
-	mayHideID := w.AsDefiner && pl.Upserts && w.OK.InsertID == 0
+	// to mean that no row was written. It does not use the ID if the gateway has filled the column.
+	reportsNoID := w.AsDefiner && pl.Upserts && w.OK.InsertID == 0
+	mayHideID := reportsNoID && !w.Known.KeysGiven
 	if insert, ok := props.Body(tree).(*parse.InsertStmt); ok && mayHideID {
 		table := database(insert.Table.Schema.Name).Table(insert.Table.Name.Name)
 		if table == nil || table.AutoIncrement() != nil {

@@ -25,6 +25,21 @@ func (t *Txn) MayHaveUnknownTemporary() bool {
 	return slices.ContainsFunc(t.shardSessions, func(p *ShardSession) bool { return p.tempTablesOfCode })
 }
 
+// DropTemporaryTables closes the connections that may have any, and rolls the transaction back. The
+// session then ends with its next command; see CheckReservedConns. No query may be running.
+func (b *Backend) DropTemporaryTables() {
+	if !slices.ContainsFunc(b.Tx.shardSessions, (*ShardSession).mayHaveTemporary) {
+		return
+	}
+	for _, p := range slices.Clone(b.Tx.shardSessions) {
+		if p.mayHaveTemporary() {
+			b.Drop(p)
+		}
+	}
+	b.stateLost = true
+	b.Rollback()
+}
+
 // HasTemporary reports whether the session has a temporary table of that name on any shard of a
 // database. It sends no query to a connection that cannot have one.
 func (b *Backend) HasTemporary(database, table string) (bool, error) {

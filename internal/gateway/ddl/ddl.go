@@ -57,6 +57,8 @@ type Session interface {
 	Compile(snap *discovery.Snapshot, sql []byte) (Statement, error)
 	// RunStep runs such a statement as a part of the client's, and returns its warnings.
 	RunStep(sql []byte) ([]backend.Warning, error)
+	// Strategy returns the ddl_strategy that applies to the running statement.
+	Strategy() sqlddl.Strategy
 	// MayBeTemporary reports whether a name may denote a temporary table.
 	MayBeTemporary(table grant.Object) bool
 	// AddWarnings adds to the warnings of the running statement.

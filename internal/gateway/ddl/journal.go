@@ -77,10 +77,10 @@ func (r *Runner) runJournaled(q Statement, fill func(workflow string) error) (Ou
 		By:       "SQL user " + r.meta.User.Login().User,
 
 		NoKeyChecks: r.vars.SkipsForeignKeyChecks(), NonStandardKeys: r.vars.AllowsNonStandardKeys(),
-		HoldsLocks: r.back.Tx.Locked(), Direct: r.vars.DDLStrategy().Direct, AtHome: q.Plan.StaysOnPinnedShard(),
+		HoldsLocks: r.back.Tx.Locked(), Direct: r.session.Strategy().Direct, AtHome: q.Plan.StaysOnPinnedShard(),
 		MayHaveTemporary: r.back.Tx.HasCreatedTemporary(), Fill: fill, Progress: &state.progress,
 		HasBinlog:     func(keyspace string) bool { return q.Snapshot.Binlogs[keyspace] != nil },
-		AllowBlocking: r.vars.DDLStrategy().AllowBlocking,
+		AllowBlocking: r.session.Strategy().AllowBlocking,
 		Swaps:         r.swapsOf,
 	}
 	if q.DefinesCode {

@@ -33,7 +33,7 @@ const migrationCheckTimeout = 30 * time.Second
 // OnlineStatement returns the analysis of a statement that ddl_strategy turns into an online schema
 // change, or nil.
 func (r *Runner) OnlineStatement(stmt parse.Statement, sql []byte) (*sqlddl.Alter, error) {
-	if r.vars.DDLStrategy().Name == "" {
+	if r.session.Strategy().Name == "" {
 		return nil, nil
 	}
 	// A migration runs on other connections, which would not have the statement's settings.
@@ -67,7 +67,7 @@ func (r *Runner) OnlineStatement(stmt parse.Statement, sql []byte) (*sqlddl.Alte
 func (r *Runner) Migrate(x *sqlddl.Alter, q Statement) (unfinished string, _ error) {
 	planned, _, _ := strings.Cut(cmp.Or(q.Plan.Tables...), ".")
 	database := cmp.Or(x.Schema, r.back.Route.Scope.Database, planned)
-	strategy := r.vars.DDLStrategy()
+	strategy := r.session.Strategy()
 	spec := &migrationv1.Spec{
 		Keyspace: &database, Sql: new(string(q.SQL)), PreferInstant: new(strategy.Name == sqlddl.Auto),
 		Postpone: &strategy.Postpone, NoThrottle: &strategy.NoThrottle,

@@ -32,6 +32,8 @@ type inserter struct {
 	// columns are those of the current batch: listed, and the ones that the gateway fills.
 	columns   []string
 	singleRow bool // the statement has one row and no query
+	// isTemporary is true if def has only the names and types of the columns.
+	isTemporary bool
 	// lockedKeys are the foreign keys whose parents writeChild has locked for that row.
 	lockedKeys []*vschema.ForeignKey
 	insertTotals
@@ -124,6 +126,7 @@ func (ins *inserter) openTable(ctx context.Context, r *run) (err error) {
 	if ins.op.Searches {
 		return errcode.New(errcode.CrossShardSubquery, "in an upsert of a temporary table")
 	}
+	ins.isTemporary = true
 	ins.storedTable = &storedTable{run: r, table: table, def: &catalog.Table{Name: table.Name}}
 	ins.shards, err = r.session.Shards(table.Database.Name)
 	if err != nil {
@@ -272,7 +275,7 @@ func (ins *inserter) write(ctx context.Context, rows []*insertRow) error {
 // oneStatement reports whether the placed rows need nothing but one statement on one shard.
 func (ins *inserter) oneStatement(rows []*insertRow) bool {
 	writesElsewhere := ins.op.Copies != nil || len(ins.table.ColumnVindexes) > 1
-	if ins.op.Searches || writesElsewhere {
+	if ins.op.Searches || writesElsewhere || ins.lacksChangedCount() {
 		return false
 	}
 	// The locks on the parents must last until the rows are committed.

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -138,10 +139,52 @@ func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, 
 	if err != nil {
 		return false, err
 	}
+	for _, part := range parts {
+		if err := cmp.Or(ins.restoreInsertID(ctx, part), ins.findAutoIncrement(ctx, part)); err != nil {
+			return false, err
+		}
+	}
 	hasLastRow := func(part *shardInsert) bool { return part.rows[len(part.rows)-1] == rows[len(rows)-1] }
 	ins.noteInsertID(rows, parts[slices.IndexFunc(parts, hasLastRow)].ok)
 	allNew = ins.addResponses(parts)
 	return allNew, ins.sendCopies(ctx, rows)
+}
+
+// restoreInsertID gives the response to a definer's upsert the insert ID that foundUnchanged needs.
+// The definer's procedure does not report a value that the gateway has supplied.
+func (ins *inserter) restoreInsertID(ctx context.Context, part *shardInsert) error {
+	column, generated := ins.def.AutoIncrement(), part.rows[0].generated
+	isAmbiguous := ins.lacksChangedCount() && part.ok.Affected == 1
+	if !isAmbiguous || column == nil || generated == 0 {
+		return nil
+	}
+	// No other row has that value. A read without locks could be older than the row.
+	sql := fmt.Appendf(nil, "SELECT 1 FROM %s WHERE %s = %d LIMIT 1 FOR UPDATE",
+		value.Ident(ins.table.Name), value.Ident(column.Name), generated)
+	part.ok.InsertID = 0
+	query := exec.Query{SQL: sql, Lock: true, Internal: true}
+	return exec.ForEachRow(ctx, ins.session, part.shard, query, func([][]byte) error {
+		part.ok.InsertID = generated
+		return nil
+	})
+}
+
+// findAutoIncrement marks that column of a temporary table, once a response suggests that it has
+// one. noteInsertID needs it to tell a generated value from a given one.
+func (ins *inserter) findAutoIncrement(ctx context.Context, part *shardInsert) error {
+	if !ins.isTemporary || part.ok.InsertID == 0 || ins.def.AutoIncrement() != nil {
+		return nil
+	}
+	sql := []byte("SELECT * FROM " + value.Ident(ins.table.Name) + " LIMIT 0")
+	result, err := ins.session.Query(ctx, part.shard, exec.Query{SQL: sql, Lock: true, Internal: true})
+	if err != nil {
+		return err
+	}
+	isCounter := func(c wire.Column) bool { return c.Flags&wire.FlagAutoIncrement != 0 }
+	if at := slices.IndexFunc(result.Columns(), isCounter); at >= 0 && at < len(ins.def.Columns) {
+		ins.def.Columns[at].AutoIncrement = true
+	}
+	return result.Close()
 }
 
 // receive reads a response into part. It buffers the rows of RETURNING, so that the client gets

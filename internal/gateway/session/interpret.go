@@ -371,6 +371,21 @@ func (h codeHost) mayLeaveSession(q *query) (bool, error) {
 	return true, nil
 }
 
+// mayDefaultToDatabase reports whether q may give a temporary table a column whose default calls
+// DATABASE(), from its own text or from a table that it copies.
+func (h codeHost) mayDefaultToDatabase(q *query) bool {
+	if q.plan == nil || q.plan.Class != plan.DDL || !q.plan.Temporary {
+		return false
+	}
+	mode := h.s.back.Mode
+	hasCall := func(c catalog.Column) bool { return props.CallsDatabase(parse.Lexemes([]byte(c.Default), mode)) }
+	copiesCall := slices.ContainsFunc(q.plan.Needs, func(n plan.Need) bool {
+		def := q.snap.Catalog.Table(n.Database, n.Table)
+		return def != nil && slices.ContainsFunc(def.Columns, hasCall)
+	})
+	return copiesCall || props.CallsDatabase(parse.Lexemes(q.sql, mode))
+}
+
 // checkDefinerStep refuses a step of a definer's code that a server could run with the client's
 // privileges. The gateway has checked only the objects that the statement names. It sets
 // q.runsAsDefiner if the step need not use the client's connections at all.
@@ -385,6 +400,10 @@ func (h codeHost) checkDefinerStep(q *query) error {
 	}
 	if definesCode(q.tree) { // the client would become the definer
 		return refuse("the definition of a view or stored code")
+	}
+	// The definer's procedure, which would insert the rows, has its own default database.
+	if h.mayDefaultToDatabase(q) {
+		return refuse("a temporary table with DATABASE() in a default")
 	}
 	var err error
 	if q.runsAsDefiner, err = h.mayLeaveSession(q); q.runsAsDefiner || err != nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
+	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
@@ -50,7 +51,19 @@ type services struct{ s *Session }
 
 func (v services) Env(snap *discovery.Snapshot) plan.Env  { return v.s.env(snap) }
 func (v services) MayBeTemporary(table grant.Object) bool { return v.s.mayBeTemporary(table) }
-func (v services) AddWarnings(list []backend.Warning)     { v.s.AddWarnings(list) }
+
+func (v services) Strategy() sqlddl.Strategy {
+	strategy, u := v.s.vars.DDLStrategy(), &v.s.user
+	switch {
+	case v.s.resp.step == nil:
+		return strategy
+	case u.isOtherDefiner() && !u.client.Grants.Covers(u.account.Grants):
+		return sqlddl.Strategy{}
+	}
+	// The next statement of stored code relies on the change, so it cannot go on in the background.
+	return sqlddl.Strategy{Direct: strategy.Direct, AllowBlocking: strategy.AllowBlocking}
+}
+func (v services) AddWarnings(list []backend.Warning) { v.s.AddWarnings(list) }
 
 func (v services) Compile(snap *discovery.Snapshot, sql []byte) (ddl.Statement, error) {
 	q, err := v.s.compile(snap, sql)

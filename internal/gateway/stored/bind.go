@@ -368,6 +368,9 @@ func (r *Runner) isReadAsString(s *program.SQL, at parse.Span, showsItems bool) 
 		// With a string among its results, the whole choice is a string.
 		hasString := slices.ContainsFunc(results, func(e parse.Expr) bool { return r.isString(s, e) })
 		passesOn = passesOn && !r.mariaDB
+		if passesOn && isArithmetic(parentOf(s.Tree, parent.Range())) {
+			return false
+		}
 		return hasString || passesOn && r.isReadAsString(s, parent.Range(), showsItems)
 	}
 	switch x := parent.(type) {
@@ -376,6 +379,10 @@ func (r *Runner) isReadAsString(s *program.SQL, at parse.Span, showsItems bool) 
 		return showsItems && isItem && parent == parse.Node(s.Tree)
 	case *parse.Binary:
 		return addsInterval(x)
+	case *parse.FuncCall:
+		if x.Name == "GREATEST" || x.Name == "LEAST" {
+			return slices.ContainsFunc(x.Args, func(e parse.Expr) bool { return r.isString(s, e) })
+		}
 	}
 	// The number is how many of the first arguments are strings.
 	const all = math.MaxInt
@@ -386,6 +393,11 @@ func (r *Runner) isReadAsString(s *program.SQL, at parse.Span, showsItems bool) 
 		"REPEAT": 1, "LPAD": 1, "RPAD": 1, "MD5": 1, "SHA1": 1, "SHA2": 1, "CRC32": 1, "TO_BASE64": 1,
 	}
 	return isArgument(s.Tree, at, func(function string, i int) bool { return i < stringArguments[function] })
+}
+
+func isArithmetic(n parse.Node) bool {
+	x, isBinary := n.(*parse.Binary)
+	return isBinary && slices.Contains([]string{"+", "-", "*", "/", "%", "MOD", "DIV"}, x.Op) && !addsInterval(x)
 }
 
 // resultsOf returns the expressions among which a node chooses, or nil. passesOn is true if MySQL

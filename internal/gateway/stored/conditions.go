@@ -143,7 +143,7 @@ func (f *frame) instruction(run func() error) (next jump, wasHandled bool, err e
 	}
 	if f.orderChoosesHandler(candidates) {
 		f.hasSkippedHandler = f.hasSkippedHandler || f.within == ""
-		return jump{}, false, refuse("a write to several shards whose warnings have different handlers")
+		return jump{}, false, refuse("a statement on several shards whose warnings have different handlers")
 	}
 	// Among several warnings, the last one that has a handler counts.
 	for _, w := range slices.Backward(candidates) {

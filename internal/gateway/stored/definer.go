@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -40,6 +41,22 @@ func (r *Runner) clearSent() {
 		r.back.ClearVariables(slices.Sorted(maps.Keys(r.sentHidden)))
 		clear(r.sentHidden)
 	}
+}
+
+// mayCreateTemporary reports whether p, which may be nil, can create a temporary table.
+func mayCreateTemporary(p *plan.Plan) bool {
+	if p == nil {
+		return false
+	}
+	return p.Uses&props.CreatesTempTable != 0 || p.Effects != nil && p.Effects.TempTables
+}
+
+// mayLeaveSecrets reports whether err has ended another user's code before it could drop a
+// temporary table with rows that the caller may not read. One server would have gone on, or run a
+// handler, and the caller can provoke a refusal. KILL skips the DROP on one server too.
+func (r *Runner) mayLeaveSecrets(err error) bool {
+	isGatewaysFailure := err != nil && isFatal(err) && r.back.Interrupted() == nil
+	return isGatewaysFailure && r.hasDefinersTable && r.back.HasReadSecrets()
 }
 
 // hasPublicText reports whether a statement is known to get no value that only a definer may read.

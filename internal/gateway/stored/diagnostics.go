@@ -238,7 +238,7 @@ func (f *frame) diagnostics(x *program.GetDiagnostics, area Last) (map[string]da
 	}
 	w := area.Warnings[i]
 	if orderChoosesItems(x, area.Warnings, w) {
-		return nil, refuse("GET DIAGNOSTICS for one of the different warnings of a write to several shards")
+		return nil, refuse("GET DIAGNOSTICS for one of the different warnings of a statement on several shards")
 	}
 	values := map[string]datum{
 		"MYSQL_ERRNO": intDatum(int64(w.Code)), "MESSAGE_TEXT": textDatum(strings.ToValidUTF8(w.Text, "?")),

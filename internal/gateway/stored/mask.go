@@ -57,6 +57,11 @@ func (r *Runner) runMasked(step Step) Outcome {
 	if _, isSignaled := errors.AsType[*signalError](out.Err); out.Err != nil && !isSignaled {
 		out.Err = r.back.CheckDenial(out.Plan, out.Err)
 	}
+	// One server can use a temporary table in such a transaction, but a gather must create others.
+	isGathered := out.Plan != nil && out.Plan.Fast == nil && r.back.Tx.HasCreatedTemporary()
+	if isGathered && errno.Is(out.Err, errno.ReadOnlyTransaction) && !isGatewayCall(out.Plan) {
+		out.Err = refuse("a statement across shards in a read-only transaction with temporary tables")
+	}
 	hasConditions := out.Err != nil || out.OK.Warnings > 0
 	if r.userChanges == 0 || !hasConditions {
 		return out
@@ -101,7 +106,8 @@ func (r *Runner) maskError(err error) error {
 	var masked error = &wire.MySQLError{Errno: w.Code, State: w.State, Message: maskedText}
 	if e, isOwn := errcode.Of(err); isOwn {
 		// These describe the cluster, and the session decides by their causes how to go on.
-		isAboutCluster := isOutage(e) || hasLostTxn(e) || e.Retry()
+		isAboutCommit := hasLostTxn(e) || e.Code() == errcode.NotReplayable
+		isAboutCluster := isOutage(e) || isAboutCommit || e.Retry()
 		// These borrow a server's number, but no server would quote the sharding key.
 		quotesKey := e.Code() == errcode.VindexValue || e.Code() == errcode.NoShardForValue
 		if isAboutCluster || r.isSafe(w) && !quotesKey {

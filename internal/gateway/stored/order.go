@@ -11,26 +11,41 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
-// A write that the gateway takes apart can list its warnings in another order than one server. Code
+// A statement on several shards can list its warnings in another order than one server. Code
 // sees that order in two ways: the last warning chooses the handler, and GET DIAGNOSTICS reads a
 // warning by its position. Such warnings therefore carry a mark, also into the code of the callers,
 // and the gateway refuses either use if another order would change its result.
 
-// runMarked runs a statement, and marks the order of its warnings if it succeeds.
+// runMarked runs a statement, and marks the order of its warnings if it is a write that succeeds.
 func (f *frame) runMarked(step Step, tree parse.Statement) Outcome {
 	earlier := len(f.raised)
 	out := f.run(step)
-	if out.Err != nil || len(f.raised)-earlier < 2 {
-		return out
-	}
-	order := warningOrderOf(out.Plan, tree)
-	for i := earlier; i < len(f.raised); i++ {
-		f.raised[i].Order = max(f.raised[i].Order, order)
+	if out.Err == nil {
+		markOrder(f.raised[earlier:], warningOrderOf(out.Plan, tree))
 	}
 	return out
 }
 
-// warningOrderOf returns the order in which a statement lists its warnings. p may be nil.
+func markOrder(warnings []backend.Warning, order dml.WarningOrder) {
+	if len(warnings) < 2 {
+		return
+	}
+	for i := range warnings {
+		warnings[i].Order = max(warnings[i].Order, order)
+	}
+}
+
+// readsSeveralShards reports whether p, which may be nil, is a query whose shards each evaluate a
+// part of it.
+func readsSeveralShards(p *plan.Plan) bool {
+	if p == nil || p.Class != plan.Read || p.Fast != nil {
+		return false
+	}
+	_, isInterpreted := p.Root.(*plan.Interpret)
+	return !isInterpreted
+}
+
+// warningOrderOf returns the order in which a write lists its warnings. p may be nil.
 func warningOrderOf(p *plan.Plan, tree parse.Statement) dml.WarningOrder {
 	if p == nil || p.Class != plan.Write || p.Fast != nil {
 		return dml.ServersOrder

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
+	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -164,6 +165,8 @@ type Runner struct {
 	lastingWrites int
 	// hasSkippedHandler is true once an error has ended a procedure in spite of its handler.
 	hasSkippedHandler bool
+	// hasDefinersTable is true once the code of another user may have created a temporary table.
+	hasDefinersTable bool
 	// raised has the warnings of the running instruction.
 	raised []backend.Warning
 	// failed has the conditions of a nested Run that has failed. The session keeps only its error.
@@ -222,6 +225,7 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 		r.jsonColumns = map[*program.Variable]bool{}
 		r.writes, r.collations = map[string]int{}, map[string]string{}
 		r.hasSignaled, r.hasSkippedHandler, r.locksReads = false, false, false
+		r.hasDefinersTable = false
 	}
 	wasInTxn := r.back.Tx.Open() || !r.back.Tx.Autocommit
 	r.depth++
@@ -266,6 +270,9 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 			err = errcode.Wrap(errcode.TxnRolledBack, err, "a procedure could not handle an error of the gateway")
 		}
 	}
+	if r.depth == 1 && r.mayLeaveSecrets(err) {
+		r.back.DropTemporaryTables()
+	}
 	if err != nil {
 		r.addFailure(conditionOfError(err))
 		r.failed = r.raised
@@ -291,11 +298,16 @@ func (r *Runner) run(step Step) Outcome {
 	if out.OutlastsRollback {
 		r.lastingWrites++
 	}
+	r.hasDefinersTable = r.hasDefinersTable || r.back.ActsAsDefiner() && mayCreateTemporary(out.Plan)
+	earlier := len(r.raised)
 	switch {
 	case out.Err != nil && r.failed != nil:
 		r.warn(r.failed...)
 	case out.Err != nil, out.OK.Warnings > 0:
 		r.warn(r.session.Last().Warnings...)
+	}
+	if out.Err == nil && readsSeveralShards(out.Plan) {
+		markOrder(r.raised[earlier:], dml.OtherOrder)
 	}
 	r.failed = nil
 	return out

@@ -1324,3 +1324,28 @@ CALL unordered_alike()
 CREATE PROCEDURE unordered_anyhow() BEGIN DECLARE a, b, c text; UPDATE IGNORE unordered SET s = 'ab' LIMIT 3;
   GET DIAGNOSTICS CONDITION 1 a = MESSAGE_TEXT; SELECT LEFT(a, 30); END
 CALL unordered_anyhow()
+CREATE PROCEDURE unordered_query() BEGIN
+  DECLARE CONTINUE HANDLER FOR 1365 SET @last = 'zero'; DECLARE CONTINUE HANDLER FOR 1292 SET @last = 'number';
+  SELECT id, IF(id = 4, 1 / (k - 1), 0), IF(id = 1, s + 0, 0) FROM unordered ORDER BY id DESC; END
+@refused CALL unordered_query()
+
+@section generated IDs of a temporary table
+CREATE TABLE numbered (id int PRIMARY KEY, n int) /*!999999 SHARD BY (id) */
+INSERT INTO numbered VALUES (1, 10), (4, 40)
+CREATE TEMPORARY TABLE counted (id int AUTO_INCREMENT PRIMARY KEY, n int)
+INSERT INTO counted (n) SELECT n FROM numbered ORDER BY id
+SELECT LAST_INSERT_ID()
+INSERT INTO counted SELECT id + 50, n FROM numbered ORDER BY id
+SELECT LAST_INSERT_ID()
+INSERT INTO counted VALUES (NULL, (SELECT MAX(n) FROM numbered))
+SELECT LAST_INSERT_ID()
+CREATE PROCEDURE counted_read() BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION ROLLBACK;
+  START TRANSACTION READ ONLY; SELECT COUNT(*) FROM counted JOIN numbered USING (n); COMMIT; END
+@refused CALL counted_read()
+
+@section the BIT of a function beside a string
+CREATE TABLE lettered (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE FUNCTION letter() RETURNS bit(8) READS SQL DATA RETURN (SELECT 65 + COUNT(*) FROM lettered)
+CREATE PROCEDURE letters() BEGIN DECLARE k int DEFAULT 1; DECLARE v varchar(9) DEFAULT 'A'; DECLARE n, m varchar(9);
+  SET n = IF(k, letter(), v) + 0, m = HEX(GREATEST(letter(), v)); SELECT n, m; END
+@mysql CALL letters()

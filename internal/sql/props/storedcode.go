@@ -169,10 +169,17 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 
 // noteDatabaseCall sets callsDatabase if a definition has that call.
 func (f *finder) noteDatabaseCall(definition parse.Cursor) {
-	for i, x := range definition {
-		isCall := definition.At(i+1).Word == "("
-		f.callsDatabase = f.callsDatabase || isCall && Function(x.Word).Is(Database)
+	f.callsDatabase = f.callsDatabase || CallsDatabase(definition)
+}
+
+// CallsDatabase reports whether a text has a call of DATABASE() or its synonym.
+func CallsDatabase(text parse.Cursor) bool {
+	for i, x := range text {
+		if isCall := text.At(i+1).Word == "("; isCall && Function(x.Word).Is(Database) {
+			return true
+		}
 	}
+	return false
 }
 
 // addRoutine adds a function or procedure of k. r may be nil.

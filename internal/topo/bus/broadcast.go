@@ -81,7 +81,9 @@ func (b broadcast) send(ctx context.Context, t *topo.Topo) (outcome, error) {
 	request := newPending(broadcastsPrefix)
 	defer request.withdraw(ctx, t)
 	replyWait := cmp.Or(b.replyWait, replyTimeout) + ReplyTime(len(awaited))
-	waiting, stopWaiting := t.WithTimeout(ctx, replyWait, exchangeRequests)
+	// The etcd client creates one watch at a time. While the store is slow, those of other
+	// goroutines can therefore delay these by several requests.
+	waiting, stopWaiting := t.WithTimeout(ctx, replyWait, totalRequests)
 	defer stopWaiting()
 	replies, err := t.Watch(waiting, request.replies, topo.CurrentRevision)
 	if err != nil {
@@ -97,11 +99,14 @@ func (b broadcast) send(ctx context.Context, t *topo.Topo) (outcome, error) {
 
 	var out outcome
 	recipients := len(awaited)
+	tooLate := time.After(t.Allow(replyWait, exchangeRequests))
 	for open := true; open && len(awaited) > 0; {
 		var batch []topo.Event
 		select {
 		case batch, open = <-replies:
 		case batch, open = <-registrations:
+		case <-tooLate:
+			open = false
 		}
 		for _, e := range batch {
 			number, ok := numberOf(e.KV.Key)

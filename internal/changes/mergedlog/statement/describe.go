@@ -97,6 +97,8 @@ func describe(state State, in Input) (*entry, ddlnote.Scope, error) {
 	if scope == ddlnote.Unknown {
 		scope = l.guessScope(x, e)
 	}
+	dropsIfExists := x.Verb == "DROP" && x.Object == "TABLE" && x.IfExists
+	e.LeftEmpty = scope == ddlnote.Unknown && (dropsIfExists || x.Verb == "TRUNCATE")
 	texts := l.note.SQL
 	if len(texts) == 0 {
 		texts = [][]byte{l.withClientNames(src, x)}

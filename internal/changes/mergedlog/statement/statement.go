@@ -99,6 +99,11 @@ type entry struct {
 	// replica that ran it would also lose the rows of the other shards.
 	IfPartial []Output `json:",omitempty"`
 	Copies    int      `json:",omitempty"`
+	// LeftEmpty is true for a statement of unknown scope that removes all rows of Tables, until
+	// anything else happens to those. IsRepeat is true if it has changed nothing, because each shard
+	// that has logged it had run the same statement before.
+	LeftEmpty bool `json:",omitempty"`
+	IsRepeat  bool `json:",omitempty"`
 
 	// isHolding is true if Holds has kept a transaction back because of the entry.
 	isHolding bool
@@ -197,10 +202,19 @@ func (t *Tracker) Pass(state State, in Input) ([]Output, error) {
 		return nil, nil
 	}
 	at := slices.IndexFunc(t.entries, func(e *entry) bool { return e.isCopy(seen, in.Shard) })
+	// A workflow repeats its step on all shards if one has failed.
+	isRepeat := seen.LeftEmpty && slices.ContainsFunc(t.entries, func(e *entry) bool {
+		return e.LeftEmpty && e.Digest == seen.Digest && e.hasPassed(in.Shard)
+	})
 	if at < 0 {
+		if !isRepeat {
+			t.noteChange(seen.Tables)
+		}
+		seen.IsRepeat = isRepeat
 		at = t.insert(seen, in.Shard)
 	}
 	e := t.entries[at]
+	e.IsRepeat = e.IsRepeat && isRepeat
 	e.pass(in.Shard)
 	e.Copies++
 	if scope == ddlnote.Alone || scope == ddlnote.Home {
@@ -225,6 +239,15 @@ func (t *Tracker) Pass(state State, in Input) ([]Output, error) {
 	}
 	t.forgetOld(in.Received)
 	return t.release(state), nil
+}
+
+// noteChange takes note that a shard has changed the rows or the definitions of some tables.
+func (t *Tracker) noteChange(tables []Table) {
+	for _, e := range t.entries {
+		if e.LeftEmpty && e.changes(tables) {
+			e.LeftEmpty, e.IsRepeat = false, false
+		}
+	}
 }
 
 func (t *Tracker) hasSeenRun(run string) bool {
@@ -274,10 +297,14 @@ func (t *Tracker) release(state State) (due []Output) {
 	kept := t.entries[:0]
 	for _, e := range t.entries {
 		isEverywhere := !slices.ContainsFunc(state.Shards, func(shard string) bool { return !e.hasPassed(shard) })
+		isDue, isPartial := e.IsReady || isEverywhere, e.Copies < len(state.Shards)
 		switch {
 		case e.IsWritten:
-		case (e.IsReady || isEverywhere) && !waiting.overlaps(e.Objects):
-			if e.Copies < len(state.Shards) {
+		// It would stop replicas, although the other shards need not run it.
+		case e.IsRepeat && isPartial && isDue:
+			continue
+		case isDue && !waiting.overlaps(e.Objects):
+			if isPartial {
 				due = append(due, e.IfPartial...)
 			}
 			due = append(due, e.Output...)
@@ -293,7 +320,7 @@ func (t *Tracker) release(state State) (due []Output) {
 			waiting.add(e.Objects)
 		}
 		switch {
-		case !e.IsWritten || !isEverywhere:
+		case !e.IsWritten || !isEverywhere || e.LeftEmpty:
 			kept = append(kept, e)
 		case e.ID != "":
 			t.finished = append(t.finished, e.ID)
@@ -438,6 +465,7 @@ func (t *Tracker) force(at int) {
 // older than a statement that could not wait for them, that is one which stops replicas.
 func (t *Tracker) Before(state func() State, shard string, committed uint32, tables []Table) (due []Output) {
 	isForced := false
+	defer t.noteChange(tables)
 	for i, e := range t.entries {
 		switch {
 		case !e.changes(tables):

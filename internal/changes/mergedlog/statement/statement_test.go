@@ -192,6 +192,8 @@ func TestTracker(t *testing.T) {
 		"stored code truncates all shards": func(s *script) {
 			s.pass(right, truncate)
 			s.pass(left, truncate, truncate)
+			s.rows(left, "t")
+			s.idle(time.Second)
 			s.wantEmpty()
 		},
 		"an index does not wait": func(s *script) {
@@ -253,7 +255,33 @@ func TestTracker(t *testing.T) {
 			s.pass(right, truncate, truncate)
 			s.pass(left, "TRUNCATE unsharded", "TRUNCATE unsharded")
 			s.pass(left, "TRUNCATE unsharded", "TRUNCATE unsharded")
+			s.rows(left, "t")
+			s.idle(time.Second)
 			s.wantEmpty()
+		},
+		"a step is repeated after it has failed on one shard": func(s *script) {
+			for _, text := range []string{"DROP TABLE IF EXISTS t", truncate} {
+				s.pass(right, text)
+				s.pass(right, text)
+				s.pass(left, text, text)
+				s.idle(2 * unknownWait)
+				s.pass(right, text)
+				s.idle(2 * unknownWait)
+				if text != truncate {
+					s.pass(left, create, create)
+					s.pass(right, create)
+				}
+				s.rows(left, "t")
+			}
+			s.idle(time.Second)
+			s.wantEmpty()
+		},
+		"a statement that follows rows is no repetition": func(s *script) {
+			s.pass(right, truncate)
+			s.pass(left, truncate, truncate)
+			s.rows(left, "t")
+			s.pass(right, truncate)
+			s.idle(2*unknownWait, "STOP", truncate)
 		},
 		"one shard runs a statement alone": func(s *script) {
 			s.pass(left, alter)

@@ -274,12 +274,12 @@ func (j *job) createResult(ctx context.Context, w *run.Work) error {
 		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			database := m.GetTargets()[at].GetDatabase()
 			result := value.Ident(database) + "." + value.Ident(j.spec.GetInto())
+			exists, err := applier.TableExists(ctx, conn, database, j.spec.GetInto())
+			if err != nil {
+				return err
+			}
 			if _, created := w.Facts().Text(factResultCreated + p.Shard); !created {
-				existing, err := tabledef.Load(ctx, conn, database, nil)
-				if err != nil {
-					return err
-				}
-				if slices.ContainsFunc(existing, func(t *move.Table) bool { return t.Name == j.spec.GetInto() }) {
+				if exists {
 					return run.Refused("%s already has a table %s; choose another name", p.Path(), j.spec.GetInto())
 				}
 				// The claim is saved before the table is created, so that a retry can tell it from
@@ -298,8 +298,12 @@ func (j *job) createResult(ctx context.Context, w *run.Work) error {
 			if err != nil {
 				return run.Refused("%v", err)
 			}
-			// Recreate anything left by an earlier attempt. No rows have been copied yet.
-			statements := []string{"DROP TABLE IF EXISTS " + result, createSQL}
+			// The table of an earlier attempt has no rows yet. Dropping it on this shard alone would
+			// stop the replicas of a merged binlog.
+			var statements []string
+			if !exists {
+				statements = append(statements, createSQL)
+			}
 			for _, s := range j.view.triggers(database, name, j.spec.GetInto(), t.KeyColumns()) {
 				statements = append(statements, "DROP TRIGGER IF EXISTS "+triggerName(s), s)
 			}
