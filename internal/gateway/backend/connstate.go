@@ -54,6 +54,7 @@ func (b *Backend) NoteStatement(p *ShardSession, pl *plan.Plan) {
 		p.Conn.SetWriting(true)
 	}
 	b.noteReads(p, pl)
+	p.noteSequences(pl)
 }
 
 // maxNamedLocks limits the named locks tracked per connection. Beyond it, the connection stays

@@ -57,6 +57,9 @@ func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
 			return err
 		}
 	}
+	if err := b.admitSequences(sh, e); err != nil {
+		return err
+	}
 	if e == nil || !e.Locks && !e.TempTables {
 		return nil
 	}
@@ -308,4 +311,43 @@ func (b *Backend) warningsOf(c *pool.Conn, rows response, list []Warning) []Warn
 	}
 	room := max(MaxWarnings-len(list), 0)
 	return append(list, call.warnings[:min(len(call.warnings), room)]...)
+}
+
+// admitSequences refuses a LASTVAL unless the statement will run on the connection that has the
+// session's latest NEXTVAL. Any other connection would return NULL, or the value of another client.
+// sh and e may be nil.
+func (b *Backend) admitSequences(sh *discovery.Shard, e *props.Effects) error {
+	if e == nil {
+		return nil
+	}
+	var own *ShardSession
+	if sh != nil {
+		own = b.Tx.find(sh)
+	}
+	for _, sequence := range e.LastValues {
+		if own == nil || !slices.Contains(own.advanced, sequence) {
+			return errcode.New(errcode.Unsupported, "LASTVAL of sequence "+sequence+" without its NEXTVAL",
+				"run both in one transaction and on one shard, or keep the value, as in SET @id = NEXTVAL(s)")
+		}
+	}
+	// NoteStatement records the connection that gets the newer values, if the session holds it.
+	isAdvanced := func(sequence string) bool { return slices.Contains(e.Advanced, sequence) }
+	for _, p := range b.Tx.shardSessions {
+		if p != own {
+			p.advanced = slices.DeleteFunc(p.advanced, isAdvanced)
+		}
+	}
+	return nil
+}
+
+// noteSequences records the sequences that a plan for one shard advances on the connection.
+func (p *ShardSession) noteSequences(pl *plan.Plan) {
+	if pl.Effects == nil || pl.Fast == nil {
+		return
+	}
+	for _, sequence := range pl.Effects.Advanced {
+		if !slices.Contains(p.advanced, sequence) {
+			p.advanced = append(p.advanced, sequence)
+		}
+	}
 }

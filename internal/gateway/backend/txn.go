@@ -41,6 +41,8 @@ type ShardSession struct {
 	tempTables   bool
 	// tempTablesOfCode is true if stored code, including its dynamic SQL, may have created some.
 	tempTablesOfCode bool
+	// advanced has the sequences whose LASTVAL on the connection is the session's.
+	advanced []string
 	// needsProxy and exceedsProxy are the inputs of checkProxy.
 	needsProxy, exceedsProxy bool
 	// volatile has the tables with values that a replay would not repeat.

@@ -94,7 +94,10 @@ func (s *Session) fillNewTable(q *query, op *plan.CreateSelect) (wire.OK, *backe
 	ok, r, err := s.runStep([]byte(op.Insert))
 	s.stmt.newTable.insertsRows = false
 	if err == nil && op.Copy != "" {
-		ok, r, err = s.runStep([]byte(op.Copy))
+		selected, count := r.Warnings, ok.Warnings
+		if ok, r, err = s.runStep([]byte(op.Copy)); err == nil {
+			r.Warnings, ok.Warnings = append(selected, r.Warnings...), count+ok.Warnings
+		}
 	}
 	if err == nil && op.Copy != "" {
 		_, _, err = s.runStep([]byte(op.Drop))

@@ -1349,3 +1349,30 @@ CREATE FUNCTION letter() RETURNS bit(8) READS SQL DATA RETURN (SELECT 65 + COUNT
 CREATE PROCEDURE letters() BEGIN DECLARE k int DEFAULT 1; DECLARE v varchar(9) DEFAULT 'A'; DECLARE n, m varchar(9);
   SET n = IF(k, letter(), v) + 0, m = HEX(GREATEST(letter(), v)); SELECT n, m; END
 @mysql CALL letters()
+
+@section the last value of a sequence
+@mariadb CREATE SEQUENCE tickets NOCACHE
+@mariadb CREATE TABLE ticketed (id int PRIMARY KEY DEFAULT NEXTVAL(tickets), seen int)
+@mariadb CREATE PROCEDURE takes_ticket() BEGIN DO NEXTVAL(tickets); SELECT LASTVAL(tickets); END
+@mariadb CREATE FUNCTION last_ticket() RETURNS int READS SQL DATA RETURN LASTVAL(tickets)
+@mariadb SELECT NEXTVAL(tickets), LASTVAL(tickets)
+@mariadb CALL takes_ticket()
+@mariadb @refused SELECT LASTVAL(tickets)
+@mariadb @refused SET @ticket = PREVIOUS VALUE FOR code.tickets
+@mariadb @refused SELECT last_ticket()
+@mariadb @refused INSERT INTO ticketed (seen) VALUES (LASTVAL(tickets))
+@mariadb BEGIN
+@mariadb @refused SELECT LASTVAL(tickets)
+@mariadb INSERT INTO ticketed (seen) VALUES (0)
+@mariadb INSERT INTO ticketed (seen) VALUES (LASTVAL(tickets))
+@mariadb SELECT last_ticket(), PREVIOUS VALUE FOR tickets
+@mariadb COMMIT
+
+@section a temporary table that outlasts a rollback
+CREATE TABLE lasting (id int PRIMARY KEY, s varchar(5)) /*!999999 SHARD BY (id) */
+INSERT INTO lasting VALUES (1, '1'), (4, 'x')
+SET sql_mode = ''
+@mariadb BEGIN
+CREATE TEMPORARY TABLE lasting_copy SELECT id, s + 0 AS n FROM lasting
+@mariadb ROLLBACK
+SELECT * FROM lasting_copy ORDER BY id

@@ -80,7 +80,10 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 	hidesTable := b.env.Catalog.Table(database.Name, created.Name) != nil
 	hidesInput := reader.seen[database.Name+"."+x.Tables[0].Name.Name] || hidesTable && a.reachesUnlistedTables()
 	lacksNames := len(target.defined) > 0 && a.Root.Open
-	if x.Temporary && (hidesInput || lacksNames) {
+	// MariaDB's ROLLBACK keeps the rows of this statement, but it would undo those of an INSERT.
+	outlastsRollback := b.env.Mode.MariaDB && b.env.InTransaction
+	needsScratch := hidesInput || lacksNames || outlastsRollback
+	if x.Temporary && needsScratch {
 		// The scratch table has the types of the query, and not those that the statement declares.
 		if edits := props.RoomForReplace(x.Query, b.env.Mode); len(target.defined) > 0 && !edits.Empty() {
 			return nil, errcode.New(errcode.Unsupported, "REPLACE() in this CREATE TEMPORARY TABLE ... SELECT",

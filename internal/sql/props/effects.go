@@ -38,6 +38,9 @@ type Effects struct {
 	MayAddColumn bool
 	// ReachesHidden is true if stored code may use a variable whose name starts with HiddenPrefix.
 	ReachesHidden bool
+	// Advanced has the sequences of MariaDB on which NEXTVAL may be called, as DATABASE.NAME in
+	// lower case. LastValues has those whose LASTVAL may be from an earlier statement.
+	Advanced, LastValues []string
 	// DDL has the kinds of DDL in stored code and in its strings, such as "DROP TABLE".
 	DDL []string
 	// Unavailable describes a use of state that cannot be copied to a server, or is "".
@@ -95,7 +98,8 @@ func (e Env) findCode(s Statement, uses Uses) *finder {
 
 	// The tree of an ordinary read or write shows whether it names any state, and Tables is
 	// complete. Most statements therefore skip the scan of their tokens.
-	const namedState = UsesUserVars | SetsUserVars | UsesLastInsertID | SetsLastInsertID | CallsStored
+	const namedState = UsesUserVars | SetsUserVars | UsesLastInsertID | SetsLastInsertID | CallsStored |
+		UsesServerSequence
 	partlyAnalyzed := s.Class == Other || s.Class == DDL || e.BoundToShard
 	if uses&namedState != 0 || partlyAnalyzed {
 		// A statement that the parser does not know may be a block of any other statements.

@@ -27,6 +27,8 @@ type finder struct {
 	callsDatabase bool
 	// databases has the names of those that the code belongs to, and "" if some has none.
 	databases []string
+	// lastValuesOfCode has the sequences whose LASTVAL stored code reads before its own NEXTVAL.
+	lastValuesOfCode []string
 
 	effects  Effects
 	primary  bool // see needsPrimary
@@ -103,16 +105,21 @@ func (f *finder) result() *Effects {
 	if f.effects.Locks {
 		f.effects.LockDatabases = f.databases
 	}
+	f.addLastValuesOfCode()
 	readsState := f.effects.InsertID || len(f.effects.Variables) > 0 || f.effects.ReadsAll
 	readsState = readsState || f.effects.ReachesHidden || len(f.effects.Prepared) > 0
 	readsState = readsState || f.effects.MayShowFoundRows
-	needsAttention := f.effects.Unavailable != "" || len(f.effects.DDL) > 0
+	usesSequence := len(f.effects.Advanced)+len(f.effects.LastValues) > 0
+	needsAttention := f.effects.Unavailable != "" || len(f.effects.DDL) > 0 || usesSequence
 	// Nil lets the session forward the statement without copying any state.
 	if !readsState && !f.effects.Changes() && !needsAttention {
 		return nil
 	}
 	out := f.effects
-	lists := []*[]string{&out.Variables, &out.Assigned, &out.Settings, &out.LockNames, &out.Prepared, &out.DDL}
+	lists := []*[]string{
+		&out.Variables, &out.Assigned, &out.Settings, &out.LockNames, &out.Prepared, &out.DDL, &out.Advanced,
+		&out.LastValues,
+	}
 	for _, list := range lists {
 		slices.Sort(*list)
 		*list = slices.Compact(*list)
@@ -281,8 +288,12 @@ func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored boo
 	}
 	e := &f.effects
 	inTargets := false // in an INTO list, or in arguments that may be OUT parameters
+	var advanced []string
 	for i, x := range code {
 		previous, next := code.At(i-1).Word, code.At(i+1).Word
+		if f.mode.MariaDB && previous != "." {
+			advanced = f.noteSequence(db, code[i:], stored, advanced)
+		}
 		switch {
 		case x.Variable != "":
 			name := strings.ToLower(x.Variable)

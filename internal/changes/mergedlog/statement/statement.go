@@ -100,8 +100,8 @@ type entry struct {
 	IfPartial []Output `json:",omitempty"`
 	Copies    int      `json:",omitempty"`
 	// LeftEmpty is true for a statement of unknown scope that removes all rows of Tables, until
-	// anything else happens to those. IsRepeat is true if it has changed nothing, because each shard
-	// that has logged it had run the same statement before.
+	// anything else happens to those. IsRepeat is true if it has changed nothing, because each
+	// shard that has logged it had run the same statement before.
 	LeftEmpty bool `json:",omitempty"`
 	IsRepeat  bool `json:",omitempty"`
 

@@ -298,8 +298,8 @@ func (j *job) createResult(ctx context.Context, w *run.Work) error {
 			if err != nil {
 				return run.Refused("%v", err)
 			}
-			// The table of an earlier attempt has no rows yet. Dropping it on this shard alone would
-			// stop the replicas of a merged binlog.
+			// The table of an earlier attempt has no rows yet. Dropping it on this shard alone
+			// would stop the replicas of a merged binlog.
 			var statements []string
 			if !exists {
 				statements = append(statements, createSQL)
