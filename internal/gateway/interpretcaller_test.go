@@ -14,6 +14,7 @@ func (b *fixture) codeForRestrictedCaller(t *testing.T) {
 	root := connect(t, b.addr, "bank")
 	expectAll(t, root, "CREATE TABLE member (id int PRIMARY KEY, n int, mail int, UNIQUE KEY (mail)) SHARD BY (id)",
 		"CREATE TABLE score (id int AUTO_INCREMENT PRIMARY KEY, n int) SHARD BY (id)",
+		"CREATE TABLE ticket (id int AUTO_INCREMENT PRIMARY KEY, n int)",
 		"CREATE TABLE summary (id int PRIMARY KEY, n int)", "CREATE VIEW members AS SELECT * FROM member",
 		"CREATE FUNCTION twice(n int) RETURNS int DETERMINISTIC RETURN 2 * n")
 	b.newUser(t, "app", "EXECUTE ON bank.*")
@@ -35,6 +36,8 @@ func (b *fixture) codeForRestrictedCaller(t *testing.T) {
 		// Each new row counts as one affected row, as an unchanged one does.
 		{"DELETE FROM score; INSERT INTO score (n) VALUES (1), (2), (3), (4), (5) ON DUPLICATE KEY UPDATE n = 0; " +
 			"SET @id = LAST_INSERT_ID(); SELECT CONCAT(SUM(n), ' ', MIN(id) = @id) FROM score", "15 1"},
+		{"DELETE FROM ticket; INSERT INTO ticket (n) SELECT n FROM member ORDER BY id ON DUPLICATE KEY UPDATE n = 0; " +
+			"SET @id = LAST_INSERT_ID(); SELECT MIN(id) = @id FROM ticket", "1"},
 		{"CREATE TABLE numbers (id int PRIMARY KEY, n int); ALTER TABLE numbers MODIFY n bigint; " +
 			"INSERT IGNORE INTO numbers VALUES (1, 99999999999); SELECT n INTO @n FROM numbers; " +
 			"DROP TABLE numbers; SELECT @n", "99999999999"},

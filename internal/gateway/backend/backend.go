@@ -133,6 +133,8 @@ type Backend struct {
 	killReason   atomic.Pointer[error] // of the command's last Kill, other than for a deadlock
 	account      atomic.Pointer[users.Account]
 	bound        atomic.Pointer[binding] // the last result of identity
+	// advanced has the sequences on which the session may have called NEXTVAL.
+	advanced map[string]bool
 	// definer is set by ActAs, unless it is the session's user. hasSecrets is true once the command
 	// has read rows with the privileges of a definer.
 	definer    *users.Account

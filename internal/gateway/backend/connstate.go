@@ -28,7 +28,11 @@ func MayOpenTxn(p *plan.Plan) bool { return p != nil && p.Class == plan.Other }
 // session uses it. A stored procedure, a stored function or a LOAD DATA column list can set
 // variables or take named locks. PushState covers triggers and views.
 func DirtiesConn(p *plan.Plan) bool {
-	return MayOpenTxn(p) || p != nil && p.Uses.TaintsConnection()
+	if p == nil {
+		return false
+	}
+	leavesLastValue := p.Effects != nil && len(p.Effects.Advanced) > 0
+	return MayOpenTxn(p) || p.Uses.TaintsConnection() || leavesLastValue
 }
 
 // NoteStatement records what a statement that is about to run on p may lock, read and change on the

@@ -313,21 +313,36 @@ func (b *Backend) warningsOf(c *pool.Conn, rows response, list []Warning) []Warn
 	return append(list, call.warnings[:min(len(call.warnings), room)]...)
 }
 
-// admitSequences refuses a LASTVAL unless the statement will run on the connection that has the
-// session's latest NEXTVAL. Any other connection would return NULL, or the value of another client.
-// sh and e may be nil.
+// maxSequences limits Backend.advanced.
+const maxSequences = 1000
+
+// admitSequences refuses a LASTVAL if the session's latest NEXTVAL may have run on another
+// connection than the statement will, which would return NULL. sh and e may be nil.
 func (b *Backend) admitSequences(sh *discovery.Shard, e *props.Effects) error {
 	if e == nil {
 		return nil
+	}
+	// The planner takes that for a column, and could choose the copy of the sequence on any shard.
+	if db := b.Route.Snapshot().VSchema.Database(e.OracleSequenceIn); db != nil && db.Sharded {
+		return errcode.New(errcode.Unsupported, "Oracle's syntax for a sequence", "write NEXTVAL(s) or LASTVAL(s)")
 	}
 	var own *ShardSession
 	if sh != nil {
 		own = b.Tx.find(sh)
 	}
 	for _, sequence := range e.LastValues {
-		if own == nil || !slices.Contains(own.advanced, sequence) {
+		mayHaveValue := b.advanced[sequence] || len(b.advanced) >= maxSequences
+		if mayHaveValue && (own == nil || !slices.Contains(own.advanced, sequence)) {
 			return errcode.New(errcode.Unsupported, "LASTVAL of sequence "+sequence+" without its NEXTVAL",
 				"run both in one transaction and on one shard, or keep the value, as in SET @id = NEXTVAL(s)")
+		}
+	}
+	for _, sequence := range e.Advanced {
+		if b.advanced == nil {
+			b.advanced = map[string]bool{}
+		}
+		if len(b.advanced) < maxSequences {
+			b.advanced[sequence] = true
 		}
 	}
 	// NoteStatement records the connection that gets the newer values, if the session holds it.
@@ -346,7 +361,7 @@ func (p *ShardSession) noteSequences(pl *plan.Plan) {
 		return
 	}
 	for _, sequence := range pl.Effects.Advanced {
-		if !slices.Contains(p.advanced, sequence) {
+		if !slices.Contains(p.advanced, sequence) && len(p.advanced) < maxSequences {
 			p.advanced = append(p.advanced, sequence)
 		}
 	}

@@ -144,8 +144,14 @@ func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, 
 			return false, err
 		}
 	}
-	hasLastRow := func(part *shardInsert) bool { return part.rows[len(part.rows)-1] == rows[len(rows)-1] }
-	ins.noteInsertID(rows, parts[slices.IndexFunc(parts, hasLastRow)].ok)
+	if ins.lacksChangedCount() { // each row has its own response, in order
+		for _, part := range parts {
+			ins.noteInsertID(part.rows, part.ok)
+		}
+	} else {
+		hasLastRow := func(part *shardInsert) bool { return part.rows[len(part.rows)-1] == rows[len(rows)-1] }
+		ins.noteInsertID(rows, parts[slices.IndexFunc(parts, hasLastRow)].ok)
+	}
 	allNew = ins.addResponses(parts)
 	return allNew, ins.sendCopies(ctx, rows)
 }
@@ -183,6 +189,8 @@ func (ins *inserter) findAutoIncrement(ctx context.Context, part *shardInsert) e
 	isCounter := func(c wire.Column) bool { return c.Flags&wire.FlagAutoIncrement != 0 }
 	if at := slices.IndexFunc(result.Columns(), isCounter); at >= 0 && at < len(ins.def.Columns) {
 		ins.def.Columns[at].AutoIncrement = true
+	} else if !ins.setsInsertID { // the column is invisible, so the rows have no value for it
+		ins.firstID = cmp.Or(ins.firstID, part.ok.InsertID)
 	}
 	return result.Close()
 }

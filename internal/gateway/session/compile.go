@@ -330,7 +330,6 @@ func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 		Privileges:  s.privilegesOn,
 		Account:     &s.planning,
 
-		InTransaction:        s.back.Tx.Open() || !s.back.Tx.Autocommit,
 		SkipsGatewayTriggers: s.resp.step != nil && s.resp.step.SkipsTriggers,
 		LocksInFunctions:     s.resp.step != nil && s.resp.step.LocksInFunctions,
 	}

@@ -94,9 +94,10 @@ func (s *Session) fillNewTable(q *query, op *plan.CreateSelect) (wire.OK, *backe
 	ok, r, err := s.runStep([]byte(op.Insert))
 	s.stmt.newTable.insertsRows = false
 	if err == nil && op.Copy != "" {
-		selected, count := r.Warnings, ok.Warnings
+		selected, warnings := r, ok.Warnings
 		if ok, r, err = s.runStep([]byte(op.Copy)); err == nil {
-			r.Warnings, ok.Warnings = append(selected, r.Warnings...), count+ok.Warnings
+			r.Warnings, ok.Warnings = append(selected.Warnings, r.Warnings...), warnings+ok.Warnings
+			r.Found, r.HasFound = selected.Found, selected.HasFound
 		}
 	}
 	if err == nil && op.Copy != "" {

@@ -43,12 +43,14 @@ func (r *Runner) clearSent() {
 	}
 }
 
-// mayCreateTemporary reports whether p, which may be nil, can create a temporary table.
-func mayCreateTemporary(p *plan.Plan) bool {
+// mayFillTemporary reports whether p, which may be nil, can create or write a temporary table.
+func (r *Runner) mayFillTemporary(p *plan.Plan) bool {
 	if p == nil {
 		return false
 	}
-	return p.Uses&props.CreatesTempTable != 0 || p.Effects != nil && p.Effects.TempTables
+	creates := p.Uses&props.CreatesTempTable != 0 || p.Effects != nil && p.Effects.TempTables
+	mayWrite := (p.Writes() || p.CallsWriter) && !p.AvoidsTemporary
+	return creates || mayWrite && r.back.Tx.HasCreatedTemporary()
 }
 
 // mayLeaveSecrets reports whether err has ended another user's code before it could drop a

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -140,8 +141,13 @@ func (r *Runner) evaluateParts(
 	if err != nil {
 		return nil, err
 	}
+	earlier := len(r.raised)
 	row, err := r.readRow(query, env, types, ignores)
-	if errno.Is(err, errno.IncorrectValue) && mayAssignInvalidText(list, to) {
+	// Without strict mode, the query cuts the text off with a warning.
+	isRejection := func(w backend.Warning) bool { return w.Code == errno.IncorrectValue }
+	hasRejectedText := errno.Is(err, errno.IncorrectValue) ||
+		slices.ContainsFunc(r.raised[min(earlier, len(r.raised)):], isRejection)
+	if hasRejectedText && mayAssignInvalidText(list, to) {
 		return nil, refuse("a hexadecimal literal that becomes invalid text on its way to a binary variable")
 	}
 	if err != nil {

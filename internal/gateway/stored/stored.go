@@ -165,7 +165,7 @@ type Runner struct {
 	lastingWrites int
 	// hasSkippedHandler is true once an error has ended a procedure in spite of its handler.
 	hasSkippedHandler bool
-	// hasDefinersTable is true once the code of another user may have created a temporary table.
+	// hasDefinersTable is true once the code of another user may have filled a temporary table.
 	hasDefinersTable bool
 	// raised has the warnings of the running instruction.
 	raised []backend.Warning
@@ -298,7 +298,7 @@ func (r *Runner) run(step Step) Outcome {
 	if out.OutlastsRollback {
 		r.lastingWrites++
 	}
-	r.hasDefinersTable = r.hasDefinersTable || r.back.ActsAsDefiner() && mayCreateTemporary(out.Plan)
+	r.hasDefinersTable = r.hasDefinersTable || r.back.ActsAsDefiner() && r.mayFillTemporary(out.Plan)
 	earlier := len(r.raised)
 	switch {
 	case out.Err != nil && r.failed != nil:

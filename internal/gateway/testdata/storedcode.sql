@@ -1339,6 +1339,9 @@ INSERT INTO counted SELECT id + 50, n FROM numbered ORDER BY id
 SELECT LAST_INSERT_ID()
 INSERT INTO counted VALUES (NULL, (SELECT MAX(n) FROM numbered))
 SELECT LAST_INSERT_ID()
+INSERT INTO counted VALUES (4, 40)
+CREATE TEMPORARY TABLE renumbered (i int AUTO_INCREMENT PRIMARY KEY) SELECT * FROM counted JOIN numbered USING (id, n)
+SELECT LAST_INSERT_ID()
 CREATE PROCEDURE counted_read() BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION ROLLBACK;
   START TRANSACTION READ ONLY; SELECT COUNT(*) FROM counted JOIN numbered USING (n); COMMIT; END
 @refused CALL counted_read()
@@ -1355,7 +1358,18 @@ CREATE PROCEDURE letters() BEGIN DECLARE k int DEFAULT 1; DECLARE v varchar(9) D
 @mariadb CREATE TABLE ticketed (id int PRIMARY KEY DEFAULT NEXTVAL(tickets), seen int)
 @mariadb CREATE PROCEDURE takes_ticket() BEGIN DO NEXTVAL(tickets); SELECT LASTVAL(tickets); END
 @mariadb CREATE FUNCTION last_ticket() RETURNS int READS SQL DATA RETURN LASTVAL(tickets)
+@mariadb CREATE PROCEDURE repeats_ticket() INSERT INTO ticketed (seen) VALUES (LASTVAL(tickets))
+@mariadb CREATE PROCEDURE adds_ticket() BEGIN INSERT INTO ticketed (seen) VALUES (0); SELECT LASTVAL(tickets); END
+@mariadb CREATE TRIGGER ticket_taken AFTER INSERT ON ticketed FOR EACH ROW SET @taken = LASTVAL(tickets)
+@mariadb SELECT LASTVAL(tickets)
 @mariadb SELECT NEXTVAL(tickets), LASTVAL(tickets)
+@mariadb CALL adds_ticket()
+@mariadb INSERT INTO ticketed (seen) VALUES (0)
+@mariadb UPDATE ticketed SET seen = @taken
+@mariadb @refused CALL repeats_ticket()
+@mariadb SET sql_mode = ORACLE
+@mariadb @refused SELECT tickets.nextval
+@mariadb SET sql_mode = DEFAULT
 @mariadb CALL takes_ticket()
 @mariadb @refused SELECT LASTVAL(tickets)
 @mariadb @refused SET @ticket = PREVIOUS VALUE FOR code.tickets
@@ -1368,11 +1382,8 @@ CREATE PROCEDURE letters() BEGIN DECLARE k int DEFAULT 1; DECLARE v varchar(9) D
 @mariadb SELECT last_ticket(), PREVIOUS VALUE FOR tickets
 @mariadb COMMIT
 
-@section a temporary table that outlasts a rollback
-CREATE TABLE lasting (id int PRIMARY KEY, s varchar(5)) /*!999999 SHARD BY (id) */
-INSERT INTO lasting VALUES (1, '1'), (4, 'x')
-SET sql_mode = ''
-@mariadb BEGIN
-CREATE TEMPORARY TABLE lasting_copy SELECT id, s + 0 AS n FROM lasting
-@mariadb ROLLBACK
-SELECT * FROM lasting_copy ORDER BY id
+@section state that would stay on a pooled connection
+@mysql @refused EXPLAIN FORMAT=JSON INTO @plan SELECT 1
+CREATE TABLE divided (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+INSERT INTO divided VALUES (1), (4)
+@refused CREATE TEMPORARY TABLE divided (q double) SELECT id / 3 AS q FROM divided

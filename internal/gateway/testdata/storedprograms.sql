@@ -690,3 +690,7 @@ CALL q(50)
 SET sql_mode = ''; CREATE FUNCTION f(a int) RETURNS bit(10) READS SQL DATA RETURN 5 + 0 * (SELECT COUNT(*) FROM t)
 SET sql_mode = ''; CREATE PROCEDURE p(s varchar(8) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin, l varchar(8) CHARACTER SET latin1, b varbinary(8)) BEGIN DECLARE r blob; SET r = COALESCE(f(1), s); SELECT HEX(r); SET r = COALESCE(f(1), l, s); SELECT HEX(r); SET r = COALESCE(f(1), b); SELECT HEX(r); END
 CALL p('', 'a', 'b')
+
+@section refused invalid text for a binary result without strict mode on MySQL
+SET sql_mode = ''; CREATE FUNCTION f() RETURNS BINARY(3) READS SQL DATA BEGIN DECLARE e ENUM('b','a'); DECLARE x FLOAT DEFAULT 1.5; DO (SELECT COUNT(*) FROM t); RETURN IF(e <> e, IF(e <=> e, x, e), COALESCE(x'00ff80', 'a')); END
+@mysql SELECT f()

@@ -194,6 +194,8 @@ func (v *Variables) assign(ch *pendingSet, name, value string, unscoped bool) er
 		ch.after = append(ch.after, func() error { v.session.SetWriteTimeout(limit); return nil })
 	case "insert_id":
 		return errcode.New(errcode.SettingRefused, name, "specify the id in the INSERT statement")
+	case "rand_seed1", "rand_seed2": // each connection would start the same numbers again
+		return errcode.New(errcode.SettingRefused, name, "pass the seed to the function, as in RAND(3)")
 	case "sql_auto_is_null": // IS NULL would find the row that another client has inserted
 		on, err := ParseBool(name, cmp.Or(value, "0"))
 		if err != nil {

@@ -599,6 +599,7 @@ type ExplainStmt struct {
 	Span
 	Format     string // upper case; "" when not given
 	Analyze    bool
+	HasInto    bool      // INTO @variable
 	Stmt       Statement // nil for DESCRIBE table
 	Table      TableName
 	Column     string

@@ -180,6 +180,7 @@ func (p *parser) explain(start int) Statement {
 			p.next()
 		case p.is("INTO") && p.ahead(1).kind == kindUserVar:
 			p.i += 2
+			e.HasInto = true
 		case p.is("FOR") && (p.isAhead(1, "SCHEMA") || p.isAhead(1, "DATABASE")):
 			p.i += 2
 			e.Schema = p.ident()

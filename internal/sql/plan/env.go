@@ -65,9 +65,6 @@ type Env struct {
 	LocksInFunctions bool
 	// FillsNewTable is true for the INSERT that stands for the query of CREATE TABLE ... SELECT.
 	FillsNewTable bool
-	// InTransaction is true if the client can roll the statement back. A plan that depends on it is
-	// not cached.
-	InTransaction bool
 	// Variables has the user variables as literals, by lower-case name. A plan that uses one is not
 	// cached.
 	Variables map[string]string

@@ -80,13 +80,16 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 	hidesTable := b.env.Catalog.Table(database.Name, created.Name) != nil
 	hidesInput := reader.seen[database.Name+"."+x.Tables[0].Name.Name] || hidesTable && a.reachesUnlistedTables()
 	lacksNames := len(target.defined) > 0 && a.Root.Open
-	// MariaDB's ROLLBACK keeps the rows of this statement, but it would undo those of an INSERT.
-	outlastsRollback := b.env.Mode.MariaDB && b.env.InTransaction
-	needsScratch := hidesInput || lacksNames || outlastsRollback
-	if x.Temporary && needsScratch {
+	if x.Temporary && (hidesInput || lacksNames) {
 		// The scratch table has the types of the query, and not those that the statement declares.
 		if edits := props.RoomForReplace(x.Query, b.env.Mode); len(target.defined) > 0 && !edits.Empty() {
 			return nil, errcode.New(errcode.Unsupported, "REPLACE() in this CREATE TEMPORARY TABLE ... SELECT",
+				"create the table first, and fill it with INSERT ... SELECT")
+		}
+		// A server would store 1/3 in a declared DOUBLE with more digits than the query's type has.
+		if name := target.computedDefinition(x.Query); name != "" {
+			return nil, errcode.New(errcode.Unsupported,
+				"an expression for the declared column "+name+" in this CREATE TEMPORARY TABLE ... SELECT",
 				"create the table first, and fill it with INSERT ... SELECT")
 		}
 		target = scratchTable(database)
@@ -259,4 +262,25 @@ func (a *analysis) withoutRows() *plan.Text {
 	ed := &editor{b: a.b}
 	ed.replace(limit.Span, limitClause(0)+" ")
 	return ed.compile(a.b.statementSpan())
+}
+
+// computedDefinition returns the name of a column that the statement declares, and for which query
+// has an operator or a function. It returns "" if there is none.
+func (t newTable) computedDefinition(query parse.Query) (name string) {
+	parse.Walk(query, func(n parse.Node) bool {
+		block, isBlock := n.(*parse.SelectStmt)
+		for i := 0; isBlock && i < len(block.Items); i++ {
+			item := block.Items[i]
+			switch item.Expr.(type) {
+			case nil, *parse.ColumnRef, *parse.Literal:
+				continue
+			}
+			isItem := func(c plan.ColumnDefinition) bool { return strings.EqualFold(c.Name, item.Alias.Name) }
+			if slices.ContainsFunc(t.defined, isItem) {
+				name = item.Alias.Name
+			}
+		}
+		return name == ""
+	})
+	return name
 }

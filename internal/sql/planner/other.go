@@ -132,6 +132,10 @@ func (b *builder) onDatabase(database string, class plan.Class, reason string) (
 
 // explain sends EXPLAIN or DESCRIBE to one of the relevant shards.
 func (b *builder) explain(x *parse.ExplainStmt) (*plan.Plan, error) {
+	// The variable would stay on a pooled connection.
+	if x.HasInto {
+		return nil, errcode.New(errcode.Unsupported, "EXPLAIN ... INTO", "read the plan from the result")
+	}
 	if x.Stmt == nil { // DESCRIBE t
 		b.readsMetadata = true
 		return b.showDefinition(x.Table.Schema.Name, x.Table, true)

@@ -41,6 +41,8 @@ type Effects struct {
 	// Advanced has the sequences of MariaDB on which NEXTVAL may be called, as DATABASE.NAME in
 	// lower case. LastValues has those whose LASTVAL may be from an earlier statement.
 	Advanced, LastValues []string
+	// OracleSequenceIn is a database whose sequence is used as in s.nextval, or "".
+	OracleSequenceIn string
 	// DDL has the kinds of DDL in stored code and in its strings, such as "DROP TABLE".
 	DDL []string
 	// Unavailable describes a use of state that cannot be copied to a server, or is "".
@@ -99,7 +101,7 @@ func (e Env) findCode(s Statement, uses Uses) *finder {
 	// The tree of an ordinary read or write shows whether it names any state, and Tables is
 	// complete. Most statements therefore skip the scan of their tokens.
 	const namedState = UsesUserVars | SetsUserVars | UsesLastInsertID | SetsLastInsertID | CallsStored |
-		UsesServerSequence
+		UsesServerSequence | MayUseOracleSequence
 	partlyAnalyzed := s.Class == Other || s.Class == DDL || e.BoundToShard
 	if uses&namedState != 0 || partlyAnalyzed {
 		// A statement that the parser does not know may be a block of any other statements.
@@ -210,6 +212,12 @@ func (e Env) TriggerMayUse(db *catalog.Database, trigger catalog.Trigger, match 
 // hidesInsertID reports whether the response to a single-shard INSERT may not show the value that
 // LAST_INSERT_ID() has afterwards.
 func (e Env) hidesInsertID(s Statement, uses Uses) bool {
+	if x, isDDL := s.Tree.(*parse.DDLStmt); isDDL && x.Table != nil { // CREATE TABLE ... SELECT
+		return s.SingleShard && slices.ContainsFunc(x.Table.Elements, func(element parse.TableElement) bool {
+			column, isColumn := element.(*parse.ColumnDef)
+			return isColumn && column.AutoIncrement
+		})
+	}
 	x, ok := s.Tree.(*parse.InsertStmt)
 	if !ok || !s.SingleShard {
 		return false

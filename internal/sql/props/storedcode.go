@@ -27,8 +27,6 @@ type finder struct {
 	callsDatabase bool
 	// databases has the names of those that the code belongs to, and "" if some has none.
 	databases []string
-	// lastValuesOfCode has the sequences whose LASTVAL stored code reads before its own NEXTVAL.
-	lastValuesOfCode []string
 
 	effects  Effects
 	primary  bool // see needsPrimary
@@ -105,7 +103,6 @@ func (f *finder) result() *Effects {
 	if f.effects.Locks {
 		f.effects.LockDatabases = f.databases
 	}
-	f.addLastValuesOfCode()
 	readsState := f.effects.InsertID || len(f.effects.Variables) > 0 || f.effects.ReadsAll
 	readsState = readsState || f.effects.ReachesHidden || len(f.effects.Prepared) > 0
 	readsState = readsState || f.effects.MayShowFoundRows
@@ -157,10 +154,6 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 		f.views--
 		return
 	}
-	// The kind of write is not known here, so every trigger counts.
-	for _, trigger := range t.Triggers {
-		f.addBody(db, trigger.Body, trigger.SQLMode, nil)
-	}
 	for i := range t.Columns {
 		if c := &t.Columns[i]; c.DefaultIsExpr {
 			expression := tokensOf(c.Default, "", f.mode)
@@ -171,6 +164,10 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 				f.checkDefault(db, c)
 			}
 		}
+	}
+	// The kind of write is not known here, so every trigger counts.
+	for _, trigger := range t.Triggers {
+		f.addBody(db, trigger.Body, trigger.SQLMode, nil)
 	}
 }
 
@@ -288,11 +285,11 @@ func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored boo
 	}
 	e := &f.effects
 	inTargets := false // in an INTO list, or in arguments that may be OUT parameters
-	var advanced []string
+	sequences := newSequenceScan(e, db, stored)
 	for i, x := range code {
 		previous, next := code.At(i-1).Word, code.At(i+1).Word
-		if f.mode.MariaDB && previous != "." {
-			advanced = f.noteSequence(db, code[i:], stored, advanced)
+		if f.mode.MariaDB {
+			sequences.next(code[i:])
 		}
 		switch {
 		case x.Variable != "":

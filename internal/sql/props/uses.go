@@ -15,26 +15,27 @@ type Uses uint32
 
 // Session features.
 const (
-	UsesLastInsertID    Uses = 1 << iota // LAST_INSERT_ID()
-	SetsLastInsertID                     // LAST_INSERT_ID(expr)
-	UsesFoundRows                        // FOUND_ROWS()
-	UsesRowCount                         // ROW_COUNT()
-	CalcsFoundRows                       // SQL_CALC_FOUND_ROWS
-	UsesUserVars                         // @a
-	SetsUserVars                         // @a := 1, SELECT .. INTO @a, LOAD DATA .. (@a)
-	UsesLocks                            // GET_LOCK and related functions
-	UsesTempTable                        // CREATE or DROP TEMPORARY TABLE
-	UsesSystemVars                       // @@a
-	UsesConnectionID                     // CONNECTION_ID()
-	UsesDatabase                         // DATABASE(), SCHEMA()
-	CreatesTempTable                     // CREATE TEMPORARY TABLE
-	UsesNondeterminism                   // RAND(), UUID() and others whose results differ between servers
-	CallsStored                          // stored or loadable functions, which may change session state
-	UsesTables                           // any table, including system and derived tables
-	ReturnsExpression                    // INSERT ... RETURNING of more than plain columns
-	UsesServerSequence                   // NEXTVAL(s) and the other functions of a MariaDB sequence
-	UsesDatabaseCharset                  // @@character_set_database or @@collation_database, also implicitly
-	HidesDatabaseUse                     // DATABASE() in a view or a default; only Env.Derive finds it
+	UsesLastInsertID     Uses = 1 << iota // LAST_INSERT_ID()
+	SetsLastInsertID                      // LAST_INSERT_ID(expr)
+	UsesFoundRows                         // FOUND_ROWS()
+	UsesRowCount                          // ROW_COUNT()
+	CalcsFoundRows                        // SQL_CALC_FOUND_ROWS
+	UsesUserVars                          // @a
+	SetsUserVars                          // @a := 1, SELECT .. INTO @a, LOAD DATA .. (@a)
+	UsesLocks                             // GET_LOCK and related functions
+	UsesTempTable                         // CREATE or DROP TEMPORARY TABLE
+	UsesSystemVars                        // @@a
+	UsesConnectionID                      // CONNECTION_ID()
+	UsesDatabase                          // DATABASE(), SCHEMA()
+	CreatesTempTable                      // CREATE TEMPORARY TABLE
+	UsesNondeterminism                    // RAND(), UUID() and others whose results differ between servers
+	CallsStored                           // stored or loadable functions, which may change session state
+	UsesTables                            // any table, including system and derived tables
+	ReturnsExpression                     // INSERT ... RETURNING of more than plain columns
+	UsesServerSequence                    // NEXTVAL(s) and the other functions of a MariaDB sequence
+	UsesDatabaseCharset                   // @@character_set_database or @@collation_database, also implicitly
+	HidesDatabaseUse                      // DATABASE() in a view or a default; only Env.Derive finds it
+	MayUseOracleSequence                  // s.nextval or s.currval, unless s is a table
 )
 
 // UsesOf returns the session features that a statement uses.
@@ -55,6 +56,10 @@ func UsesOf(stmt parse.Statement, mode parse.Mode) Uses {
 			}
 			if UsesSequence(x, mode) {
 				u |= UsesServerSequence
+			}
+		case *parse.ColumnRef:
+			if mode.MariaDB && x.Table.Name.Name != "" && namesSequence(x.Name.Name) {
+				u |= MayUseOracleSequence
 			}
 		case *parse.TableRef, *parse.Derived:
 			u |= UsesTables
