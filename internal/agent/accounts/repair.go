@@ -27,16 +27,12 @@ type authentication struct {
 
 // readAccounts reads the named accounts of a host, or all if there are no names.
 func (m *Manager) readAccounts(ctx context.Context, host string, names ...string) (map[string]authentication, error) {
-	r, err := m.cfg.DB.Query(ctx, m.fl.AuthenticationQuery(host, names...))
+	out := map[string]authentication{}
+	err := m.cfg.DB.EachRow(ctx, m.fl.AuthenticationQuery(host, names...), func(row []string) {
+		out[row[0]] = authentication{row[1], row[2], row[3] == "1"}
+	})
 	if err != nil {
 		return nil, fmt.Errorf("list accounts: %w", err)
-	}
-	if r.Truncated {
-		return nil, fmt.Errorf("list accounts: the server has more than the supported %d", dba.MaxRows)
-	}
-	out := make(map[string]authentication, len(r.Rows))
-	for i := range r.Rows {
-		out[r.Text(i, 0)] = authentication{r.Text(i, 1), r.Text(i, 2), r.Text(i, 3) == "1"}
 	}
 	return out, nil
 }

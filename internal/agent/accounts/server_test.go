@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/changes/marker"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
@@ -73,6 +74,101 @@ func TestThousandUsers(t *testing.T) {
 		}
 		if after := query("SHOW BINARY LOGS"); after != binlog {
 			t.Errorf("the binlog grew from %s to %s", binlog, after)
+		}
+	})
+}
+
+// addRetiredAccounts adds n accounts like those of dropped users, and returns the name that sorts
+// last. It writes to the grant table, because MySQL's CREATE USER takes minutes for thousands.
+func addRetiredAccounts(t *testing.T, db *dba.DB, fl *flavor.Flavor, n int) (last string) {
+	t.Helper()
+	const prefix = flavor.UserAccountPrefix + "dropped"
+	table := "mysql.user"
+	if fl.IsMariaDB() {
+		table = "mysql.global_priv"
+	}
+	err := db.Session(t.Context(), func(c *dba.Conn) error {
+		return c.Exec(t.Context(), fl.NoBinlog(), "CREATE USER template", "SET @n = 0",
+			fmt.Sprintf("CREATE TEMPORARY TABLE mysql.copies AS SELECT u.* FROM %s u, "+
+				"information_schema.COLLATIONS a, information_schema.COLLATIONS b "+
+				"WHERE u.User = 'template' LIMIT %d", table, n),
+			"UPDATE mysql.copies SET User = CONCAT('"+prefix+"', LPAD(@n := @n + 1, 6, '0'))",
+			"INSERT INTO "+table+" SELECT * FROM mysql.copies", "FLUSH PRIVILEGES")
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return fmt.Sprintf("%s%06d", prefix, n)
+}
+
+// TestMoreAccountsThanMaxRows checks that no list of a server's accounts is cut off.
+func TestMoreAccountsThanMaxRows(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		db, fl := dba.Open(dba.Config{Network: "unix", Addr: srv.Socket, User: "root"}), srv.Binary().Flavor
+		defer db.Close()
+		sidecar := bootstrap.PlanSidecar(bootstrap.SidecarTables(), bootstrap.SidecarSchema{}, 1)
+		if err := db.Exec(ctx, sidecar...); err != nil {
+			t.Fatal(err)
+		}
+		last := addRetiredAccounts(t, db, fl, dba.MaxRows+100)
+		count := func(query string) string {
+			t.Helper()
+			r, err := db.Query(ctx, "SELECT COUNT(*) FROM "+query)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return r.Text(0, 0)
+		}
+
+		creds := credentials.Generate()
+		m := accounts.New(accounts.Config{
+			DB: db, Credentials: creds, Log: slog.New(slog.DiscardHandler),
+			Exclusive: func(_ context.Context, f func(bool) error) error { return f(false) },
+		})
+		// A new or changed user comes before the accounts that only await their first examination.
+		for _, step := range []struct {
+			grants grant.Set
+			want   string
+		}{{grant.Set{{Database: "shop"}: grant.Select}, "1"}, {nil, "0"}} {
+			rec := &topov1.User{}
+			users.Encode(rec, []users.Account{{Name: grant.Name{User: "zoe", Host: "%"}, Grants: step.grants}})
+			d := &accounts.Desired{
+				Databases: map[string]string{"shop": "shop"}, Users: map[string]*topov1.User{"zoe": rec},
+			}
+			began := time.Now()
+			if _, err := m.Sync(ctx, fl, d); err != nil {
+				t.Fatal(err)
+			}
+			t.Logf("one pass: %s", time.Since(began))
+			if got := count("mysql.db WHERE User LIKE 'plr_u_zoe%' AND Db = 'shop'"); got != step.want {
+				t.Errorf("the user has %s grants on the database, want %s", got, step.want)
+			}
+		}
+
+		lock := bootstrap.NewAccountLock(db, creds.App.User)
+		// The server lists this account after the first dba.MaxRows.
+		if err := db.Exec(ctx, fl.LockAccounts(true, last)); err != nil {
+			t.Fatal(err)
+		}
+		if isLocked, err := lock.LockedOnServer(ctx, fl); err != nil || !isLocked {
+			t.Errorf("one locked account was found: %t, %v", isLocked, err)
+		}
+		for _, step := range []struct {
+			locked     bool
+			otherState string
+		}{{true, "0"}, {false, "1"}} {
+			began := time.Now()
+			if _, err := lock.Set(ctx, fl, step.locked); err != nil {
+				t.Fatal(err)
+			}
+			t.Logf("set locked = %t: %s", step.locked, time.Since(began))
+			states := "(SELECT '' AS name, '' AS state UNION ALL " + fl.GatewayAccounts(creds.App.User) + ") a"
+			if got := count(states + " WHERE state = '" + step.otherState + "'"); got != "0" {
+				t.Errorf("set locked = %t: %s accounts have the other state", step.locked, got)
+			}
 		}
 	})
 }

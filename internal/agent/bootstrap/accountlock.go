@@ -76,31 +76,28 @@ func (l *AccountLock) LockBriefly(ctx context.Context, fl *flavor.Flavor) error 
 
 // LockedOnServer reports whether the server has any of the accounts locked.
 func (l *AccountLock) LockedOnServer(ctx context.Context, fl *flavor.Flavor) (bool, error) {
-	r, err := l.db.Query(ctx, fl.GatewayAccounts(l.user))
-	if err != nil {
-		return false, fmt.Errorf("check whether the gateways' accounts are locked: %w", err)
-	}
-	for _, state := range r.Pairs() {
-		if state == "1" {
-			return true, nil
+	lockedAccounts, err := l.accountsInState(ctx, fl, true)
+	return len(lockedAccounts) > 0, err
+}
+
+// accountsInState returns the gateways' accounts that are locked, or those that are not.
+func (l *AccountLock) accountsInState(ctx context.Context, fl *flavor.Flavor, locked bool) ([]string, error) {
+	var users []string
+	err := l.db.EachRow(ctx, fl.GatewayAccounts(l.user), func(row []string) {
+		if (row[1] == "1") == locked {
+			users = append(users, row[0])
 		}
+	})
+	if err != nil {
+		return nil, fmt.Errorf("check whether the gateways' accounts are locked: %w", err)
 	}
-	return false, nil
+	return users, nil
 }
 
 func (l *AccountLock) converge(ctx context.Context, fl *flavor.Flavor, locked bool) (changed bool, err error) {
-	r, err := l.db.Query(ctx, fl.GatewayAccounts(l.user))
-	if err == nil && r.Truncated {
-		err = fmt.Errorf("there are more than %d", dba.MaxRows)
-	}
+	differing, err := l.accountsInState(ctx, fl, !locked)
 	if err != nil {
-		return false, fmt.Errorf("check whether the gateways' accounts are locked: %w", err)
-	}
-	var differing []string
-	for user, state := range r.Pairs() {
-		if (state == "1") != locked {
-			differing = append(differing, user)
-		}
+		return false, err
 	}
 	// An earlier attempt may have locked the accounts without killing their sessions.
 	if changed = len(differing) > 0; changed || locked {

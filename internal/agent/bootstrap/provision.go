@@ -224,7 +224,9 @@ func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, 
 	if err != nil {
 		return fmt.Errorf("check the semi-sync plugin: %w", err)
 	}
-	users, err := db.Query(ctx, "SELECT user, host FROM mysql.user WHERE host = '%'")
+	// Without the accounts of users, the result is short enough to be complete.
+	users, err := db.Query(ctx, "SELECT user, host FROM mysql.user WHERE host = '%' AND NOT "+
+		flavor.HasPrefixSQL("user", flavor.UserAccountPrefix))
 	if err != nil {
 		return fmt.Errorf("check accounts: %w", err)
 	}
