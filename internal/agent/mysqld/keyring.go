@@ -52,17 +52,17 @@ func setsKeyringDir(line string) bool { return KeyringDir([]string{line}) != "" 
 
 // encryptsBinlog matches an option line that turns on the encryption of binlogs.
 var encryptsBinlog = regexp.MustCompile(
-	`(?i)^\s*(loose[-_])?(binlog[-_]encryption|encrypt[-_]binlog)\s*(=\s*["']?(on|1|true)["']?)?\s*$`)
+	`(?i)^\s*(loose[-_])?(binlog[-_]encryption|encrypt[-_]binlog)\s*(=\s*["']?(on|1|true)["']?)?\s*(#.*)?$`)
 
-// checkKeyringOptions refuses extra options that cannot work together with a keyring.
-func checkKeyringOptions(options []string) error {
-	switch dir := KeyringDir(options); {
-	case dir == "":
-	case !filepath.IsAbs(dir):
-		return fmt.Errorf("keyring_dir %q must be an absolute path", dir)
-	case slices.ContainsFunc(options, encryptsBinlog.MatchString):
+// checkEncryptionOptions refuses extra options for encryption that the agent cannot work with.
+func checkEncryptionOptions(options []string) error {
+	// This also applies without keyring_dir, because other options can load a keyring plugin.
+	if slices.ContainsFunc(options, encryptsBinlog.MatchString) {
 		return errors.New("remove the option that encrypts binlogs: the agent reads their files to purge them, " +
 			"to save errant transactions and for undo")
+	}
+	if dir := KeyringDir(options); dir != "" && !filepath.IsAbs(dir) {
+		return fmt.Errorf("keyring_dir %q must be an absolute path", dir)
 	}
 	return nil
 }

@@ -62,6 +62,19 @@ func TestKeyringOptions(t *testing.T) {
 	}
 }
 
+func TestBinlogEncryptionIsRefusedWithoutKeyringDir(t *testing.T) {
+	for line, isValid := range map[string]bool{
+		"binlog_encryption = OFF": true, "encrypt_binlog = '0'": true, "binlog_encryption = ON": false,
+		"loose-encrypt-binlog": false, "binlog-encryption = ON # by policy": false,
+	} {
+		cfg := server(t, "8.4.3").cfg
+		cfg.Extra = []string{line}
+		if err := cfg.Validate(); (err == nil) != isValid {
+			t.Errorf("%s: %v", line, err)
+		}
+	}
+}
+
 // inPieces returns a function that writes a stream, size bytes at a time.
 func inPieces(stream []byte, size int) func(context.Context, io.Writer) error {
 	return func(_ context.Context, to io.Writer) error {

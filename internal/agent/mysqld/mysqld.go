@@ -99,7 +99,7 @@ func (c *Config) Validate() error {
 	case c.MaxConnections < 0:
 		return fmt.Errorf("the server's max_connections is %d and must not be negative", c.MaxConnections)
 	}
-	if err := checkKeyringOptions(c.Extra); err != nil {
+	if err := checkEncryptionOptions(c.Extra); err != nil {
 		return err
 	}
 	for _, line := range c.Extra {
