@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -50,10 +51,16 @@ func (b *Backend) NoteStatement(p *ShardSession, pl *plan.Plan) {
 	// A procedure can lock any rows.
 	p.rowLocks = p.rowLocks || pl.Locks || pl.Class == plan.Other
 	p.Conn.Dirty = p.Conn.Dirty || DirtiesConn(pl)
-	if pl.Locks { // it may wait for the rows of a blocked commit
-		p.Conn.SetWriting(true)
-	}
+	NoteLockingRead(p.Conn, pl)
 	b.noteReads(p, pl)
+}
+
+// NoteLockingRead makes the pool abort a locking read on c if the server's commits are blocked,
+// because it may wait for the rows of such a commit. pl may be nil.
+func NoteLockingRead(c *pool.Conn, pl *plan.Plan) {
+	if pl != nil && pl.Locks {
+		c.SetWriting(true)
+	}
 }
 
 // maxNamedLocks limits the named locks tracked per connection. Beyond it, the connection stays

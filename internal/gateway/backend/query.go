@@ -263,6 +263,7 @@ func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
 			// In MariaDB, KILL QUERY does not stop a write that waits for its semi-sync ACK.
 			c.KillHard.Store(x.mayWrite() && b.cfg.MariaDB)
 			c.Dirty = c.Dirty || DirtiesConn(r.plan)
+			NoteLockingRead(c, r.plan)
 			b.track(c, true)
 			x.conn = c
 			x.shard = x.buffering.Shard(x.shard)

@@ -235,6 +235,7 @@ func (r *Statement) WithConn(
 		// In MariaDB, KILL QUERY does not stop a write that waits for its semi-sync ACK.
 		c.KillHard.Store(r.mayWrite(q) && b.cfg.MariaDB)
 		c.Dirty = c.Dirty || DirtiesConn(pl)
+		NoteLockingRead(c, pl)
 		b.track(c, true)
 		var ok wire.OK
 		if b.needsFixedTime(pl) {

@@ -115,6 +115,7 @@ func (s *Session) forwardToShard(st *statement) (err error) {
 	return s.runAutocommit(st, ep, func(c *pool.Conn) error {
 		// A retry gets another connection, so each attempt must set it up again.
 		c.Dirty = c.Dirty || backend.DirtiesConn(p)
+		backend.NoteLockingRead(c, p)
 		if err := s.back.PushState(c, p); err != nil {
 			return err
 		}

@@ -214,18 +214,23 @@ func (fx *fixture) blockedCommits() {
 	// On a slow machine a statement may be rejected before it is sent.
 	const write, commit = "PLR(1203|1314).*semi-sync ACK", "(?s)PLR120[248].*semi-sync ACK"
 	late := fx.session("BEGIN", "INSERT INTO t VALUES (100, 0)")
+	// This transaction holds its row lock as a blocked commit would, however slow the machine is.
+	holder := fx.session("BEGIN", "INSERT INTO t VALUES (200, 0)")
+	const lockingRead = "PLR131[04].*semi-sync ACK"
 	inFlight := []failure{
 		{fx.session(), "UPDATE t SET n = n + 1 WHERE id = 1", write},
 		{fx.session(), "UPDATE t SET n = n + 2 WHERE id = 1", write},
 		{fx.session(), "CREATE TABLE u (id INT PRIMARY KEY)", write},
 		{fx.session(), "SELECT NEXT 1 VALUES FROM seq", "PLR.*semi-sync ACK"},
+		{fx.session(), "SELECT * FROM t WHERE id = 200 FOR UPDATE", lockingRead},
+		{fx.session(), "SELECT SQL_CALC_FOUND_ROWS * FROM t WHERE id = 200 FOR UPDATE", lockingRead},
 		{fx.session("BEGIN", "INSERT INTO t VALUES (2, 0)"), "COMMIT", commit},
 		{fx.session("BEGIN", "INSERT INTO t VALUES (3, 0)", "INSERT INTO other.t VALUES (3)"), "COMMIT", commit},
 		{fx.session("BEGIN", "INSERT INTO other.t VALUES (4)", "INSERT INTO t VALUES (4, 0)"), "COMMIT", commit},
 	}
 	resume := fx.pause(fx.replicas...)
 	fx.wantFailures(inFlight...)
-	fx.wantFailures(failure{late, "COMMIT", "PLR1204"},
+	fx.wantFailures(failure{late, "COMMIT", "PLR1204"}, failure{holder, "COMMIT", "PLR1204"},
 		failure{fx.session(), "INSERT INTO t VALUES (101, 0)", "PLR1314"})
 	fx.session("SELECT * FROM t", "INSERT INTO other.t VALUES (1)")
 	fx.waitDown("semi-sync.*add a replica")
