@@ -53,6 +53,10 @@ type Topology struct {
 	ClusterVersion fact.Fact[upgrade.Version]
 	// Global holds the records that belong to no keyspace, such as users and routing rules.
 	Global []archive.Record
+
+	// at is the position of the export, and userChanges is Snapshot.user_changes.
+	at          topo.Position
+	userChanges []*backupv1.UserChange
 }
 
 // Archived reports whether a snapshot includes the record at a topology key.
@@ -280,6 +284,7 @@ func (a Archive) readSnapshot(ctx context.Context, name string) (_ *Topology, pr
 	if err != nil {
 		return nil, 0, errcode.Wrap(errcode.BackupDamaged, err, key)
 	}
+	t.at, t.userChanges = export.At, s.GetUserChanges()
 	return t, s.GetPreviousUntil().AsTime().UnixMicro(), nil
 }
 

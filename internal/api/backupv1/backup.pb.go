@@ -1517,6 +1517,9 @@ type Snapshot struct {
 	Archive []byte `protobuf:"bytes,1,opt,name=archive" json:"archive,omitempty"`
 	// previous_until is the last time at which the previous snapshot is known to have been current.
 	PreviousUntil *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=previous_until,json=previousUntil" json:"previous_until,omitempty"`
+	// user_changes lists what the control node has seen since its previous snapshot. It can lack
+	// changes, so a reader must check that they continue each other.
+	UserChanges   []*UserChange `protobuf:"bytes,3,rep,name=user_changes,json=userChanges" json:"user_changes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1565,6 +1568,101 @@ func (x *Snapshot) GetPreviousUntil() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Snapshot) GetUserChanges() []*UserChange {
+	if x != nil {
+		return x.UserChanges
+	}
+	return nil
+}
+
+// UserChange is the difference between two states of the users' records.
+type UserChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// epoch and the revisions are positions in the topology store.
+	Epoch        *int64 `protobuf:"varint,1,opt,name=epoch" json:"epoch,omitempty"`
+	FromRevision *int64 `protobuf:"varint,2,opt,name=from_revision,json=fromRevision" json:"from_revision,omitempty"`
+	ToRevision   *int64 `protobuf:"varint,3,opt,name=to_revision,json=toRevision" json:"to_revision,omitempty"`
+	// seen_at is when the control node learned of the change.
+	SeenAt *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=seen_at,json=seenAt" json:"seen_at,omitempty"`
+	// written has the new records by their keys, and deleted the keys of the removed ones.
+	Written       map[string][]byte `protobuf:"bytes,5,rep,name=written" json:"written,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Deleted       []string          `protobuf:"bytes,6,rep,name=deleted" json:"deleted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UserChange) Reset() {
+	*x = UserChange{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UserChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UserChange) ProtoMessage() {}
+
+func (x *UserChange) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UserChange.ProtoReflect.Descriptor instead.
+func (*UserChange) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *UserChange) GetEpoch() int64 {
+	if x != nil && x.Epoch != nil {
+		return *x.Epoch
+	}
+	return 0
+}
+
+func (x *UserChange) GetFromRevision() int64 {
+	if x != nil && x.FromRevision != nil {
+		return *x.FromRevision
+	}
+	return 0
+}
+
+func (x *UserChange) GetToRevision() int64 {
+	if x != nil && x.ToRevision != nil {
+		return *x.ToRevision
+	}
+	return 0
+}
+
+func (x *UserChange) GetSeenAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.SeenAt
+	}
+	return nil
+}
+
+func (x *UserChange) GetWritten() map[string][]byte {
+	if x != nil {
+		return x.Written
+	}
+	return nil
+}
+
+func (x *UserChange) GetDeleted() []string {
+	if x != nil {
+		return x.Deleted
+	}
+	return nil
+}
+
 // Cut is the point in a shard's archive at which a restore ends.
 type Cut struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1586,7 +1684,7 @@ type Cut struct {
 
 func (x *Cut) Reset() {
 	*x = Cut{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[20]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1598,7 +1696,7 @@ func (x *Cut) String() string {
 func (*Cut) ProtoMessage() {}
 
 func (x *Cut) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[20]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1611,7 +1709,7 @@ func (x *Cut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cut.ProtoReflect.Descriptor instead.
 func (*Cut) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Cut) GetShard() *ShardRef {
@@ -1690,7 +1788,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[21]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1702,7 +1800,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[21]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1715,7 +1813,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Plan) GetCluster() string {
@@ -1804,7 +1902,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[22]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1816,7 +1914,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[22]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1829,7 +1927,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Orphan) GetWorkflow() string {
@@ -1906,7 +2004,7 @@ type OrphanObject struct {
 
 func (x *OrphanObject) Reset() {
 	*x = OrphanObject{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[23]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1918,7 +2016,7 @@ func (x *OrphanObject) String() string {
 func (*OrphanObject) ProtoMessage() {}
 
 func (x *OrphanObject) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[23]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1931,7 +2029,7 @@ func (x *OrphanObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrphanObject.ProtoReflect.Descriptor instead.
 func (*OrphanObject) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *OrphanObject) GetKind() string {
@@ -1959,7 +2057,7 @@ type Source struct {
 
 func (x *Source) Reset() {
 	*x = Source{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[24]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1971,7 +2069,7 @@ func (x *Source) String() string {
 func (*Source) ProtoMessage() {}
 
 func (x *Source) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[24]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1984,7 +2082,7 @@ func (x *Source) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Source.ProtoReflect.Descriptor instead.
 func (*Source) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Source) GetUrl() string {
@@ -2015,7 +2113,7 @@ type BackupSpec struct {
 
 func (x *BackupSpec) Reset() {
 	*x = BackupSpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[25]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2027,7 +2125,7 @@ func (x *BackupSpec) String() string {
 func (*BackupSpec) ProtoMessage() {}
 
 func (x *BackupSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[25]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2040,7 +2138,7 @@ func (x *BackupSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSpec.ProtoReflect.Descriptor instead.
 func (*BackupSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *BackupSpec) GetKeyspace() string {
@@ -2085,7 +2183,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[26]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2097,7 +2195,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[26]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2110,7 +2208,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Limits) GetBytesPerSecond() uint64 {
@@ -2158,7 +2256,7 @@ type RestoreSpec struct {
 
 func (x *RestoreSpec) Reset() {
 	*x = RestoreSpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[27]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2170,7 +2268,7 @@ func (x *RestoreSpec) String() string {
 func (*RestoreSpec) ProtoMessage() {}
 
 func (x *RestoreSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[27]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2183,7 +2281,7 @@ func (x *RestoreSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSpec.ProtoReflect.Descriptor instead.
 func (*RestoreSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RestoreSpec) GetSource() *Source {
@@ -2259,7 +2357,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[28]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2271,7 +2369,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[28]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2284,7 +2382,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Part) GetDatabase() string {
@@ -2328,7 +2426,7 @@ type VerifySpec struct {
 
 func (x *VerifySpec) Reset() {
 	*x = VerifySpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[29]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2340,7 +2438,7 @@ func (x *VerifySpec) String() string {
 func (*VerifySpec) ProtoMessage() {}
 
 func (x *VerifySpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[29]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2353,7 +2451,7 @@ func (x *VerifySpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifySpec.ProtoReflect.Descriptor instead.
 func (*VerifySpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *VerifySpec) GetKeyspace() string {
@@ -2394,7 +2492,7 @@ type PruneSpec struct {
 
 func (x *PruneSpec) Reset() {
 	*x = PruneSpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[30]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2406,7 +2504,7 @@ func (x *PruneSpec) String() string {
 func (*PruneSpec) ProtoMessage() {}
 
 func (x *PruneSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[30]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2419,7 +2517,7 @@ func (x *PruneSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneSpec.ProtoReflect.Descriptor instead.
 func (*PruneSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{30}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PruneSpec) GetKeyspace() string {
@@ -2593,10 +2691,23 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x18\n" +
 	"\adamaged\x18\x03 \x01(\bR\adamaged\x12\x16\n" +
 	"\x06tables\x18\x04 \x01(\x04R\x06tables\x12\x12\n" +
-	"\x04rows\x18\x05 \x01(\x04R\x04rows\"g\n" +
+	"\x04rows\x18\x05 \x01(\x04R\x04rows\"\xa9\x01\n" +
 	"\bSnapshot\x12\x18\n" +
 	"\aarchive\x18\x01 \x01(\fR\aarchive\x12A\n" +
-	"\x0eprevious_until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\rpreviousUntil\"\xf9\x01\n" +
+	"\x0eprevious_until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\rpreviousUntil\x12@\n" +
+	"\fuser_changes\x18\x03 \x03(\v2\x1d.pelorus.backup.v1.UserChangeR\vuserChanges\"\xb9\x02\n" +
+	"\n" +
+	"UserChange\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x03R\x05epoch\x12#\n" +
+	"\rfrom_revision\x18\x02 \x01(\x03R\ffromRevision\x12\x1f\n" +
+	"\vto_revision\x18\x03 \x01(\x03R\n" +
+	"toRevision\x123\n" +
+	"\aseen_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x06seenAt\x12D\n" +
+	"\awritten\x18\x05 \x03(\v2*.pelorus.backup.v1.UserChange.WrittenEntryR\awritten\x12\x18\n" +
+	"\adeleted\x18\x06 \x03(\tR\adeleted\x1a:\n" +
+	"\fWrittenEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\xf9\x01\n" +
 	"\x03Cut\x121\n" +
 	"\x05shard\x18\x01 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x05shard\x12-\n" +
 	"\x03end\x18\x02 \x01(\v2\x1b.pelorus.backup.v1.LocationR\x03end\x12\x1a\n" +
@@ -2694,7 +2805,7 @@ func file_pelorus_backup_v1_backup_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_backup_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_backup_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_pelorus_backup_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_pelorus_backup_v1_backup_proto_goTypes = []any{
 	(MarkKind)(0),                 // 0: pelorus.backup.v1.MarkKind
 	(*ShardRef)(nil),              // 1: pelorus.backup.v1.ShardRef
@@ -2717,75 +2828,80 @@ var file_pelorus_backup_v1_backup_proto_goTypes = []any{
 	(*Manifest)(nil),              // 18: pelorus.backup.v1.Manifest
 	(*Verification)(nil),          // 19: pelorus.backup.v1.Verification
 	(*Snapshot)(nil),              // 20: pelorus.backup.v1.Snapshot
-	(*Cut)(nil),                   // 21: pelorus.backup.v1.Cut
-	(*Plan)(nil),                  // 22: pelorus.backup.v1.Plan
-	(*Orphan)(nil),                // 23: pelorus.backup.v1.Orphan
-	(*OrphanObject)(nil),          // 24: pelorus.backup.v1.OrphanObject
-	(*Source)(nil),                // 25: pelorus.backup.v1.Source
-	(*BackupSpec)(nil),            // 26: pelorus.backup.v1.BackupSpec
-	(*Limits)(nil),                // 27: pelorus.backup.v1.Limits
-	(*RestoreSpec)(nil),           // 28: pelorus.backup.v1.RestoreSpec
-	(*Part)(nil),                  // 29: pelorus.backup.v1.Part
-	(*VerifySpec)(nil),            // 30: pelorus.backup.v1.VerifySpec
-	(*PruneSpec)(nil),             // 31: pelorus.backup.v1.PruneSpec
-	nil,                           // 32: pelorus.backup.v1.Stream.ReusedEntry
-	nil,                           // 33: pelorus.backup.v1.Floors.FirstSeqEntry
-	nil,                           // 34: pelorus.backup.v1.IdleShards.ShardsEntry
-	nil,                           // 35: pelorus.backup.v1.Summary.ManifestsEntry
-	nil,                           // 36: pelorus.backup.v1.Summary.VerificationsEntry
-	nil,                           // 37: pelorus.backup.v1.Summary.LayoutsEntry
-	nil,                           // 38: pelorus.backup.v1.RunningDdl.SinceEntry
-	nil,                           // 39: pelorus.backup.v1.Plan.PartialDdlEntry
-	(*timestamppb.Timestamp)(nil), // 40: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 41: google.protobuf.Duration
+	(*UserChange)(nil),            // 21: pelorus.backup.v1.UserChange
+	(*Cut)(nil),                   // 22: pelorus.backup.v1.Cut
+	(*Plan)(nil),                  // 23: pelorus.backup.v1.Plan
+	(*Orphan)(nil),                // 24: pelorus.backup.v1.Orphan
+	(*OrphanObject)(nil),          // 25: pelorus.backup.v1.OrphanObject
+	(*Source)(nil),                // 26: pelorus.backup.v1.Source
+	(*BackupSpec)(nil),            // 27: pelorus.backup.v1.BackupSpec
+	(*Limits)(nil),                // 28: pelorus.backup.v1.Limits
+	(*RestoreSpec)(nil),           // 29: pelorus.backup.v1.RestoreSpec
+	(*Part)(nil),                  // 30: pelorus.backup.v1.Part
+	(*VerifySpec)(nil),            // 31: pelorus.backup.v1.VerifySpec
+	(*PruneSpec)(nil),             // 32: pelorus.backup.v1.PruneSpec
+	nil,                           // 33: pelorus.backup.v1.Stream.ReusedEntry
+	nil,                           // 34: pelorus.backup.v1.Floors.FirstSeqEntry
+	nil,                           // 35: pelorus.backup.v1.IdleShards.ShardsEntry
+	nil,                           // 36: pelorus.backup.v1.Summary.ManifestsEntry
+	nil,                           // 37: pelorus.backup.v1.Summary.VerificationsEntry
+	nil,                           // 38: pelorus.backup.v1.Summary.LayoutsEntry
+	nil,                           // 39: pelorus.backup.v1.RunningDdl.SinceEntry
+	nil,                           // 40: pelorus.backup.v1.UserChange.WrittenEntry
+	nil,                           // 41: pelorus.backup.v1.Plan.PartialDdlEntry
+	(*timestamppb.Timestamp)(nil), // 42: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 43: google.protobuf.Duration
 }
 var file_pelorus_backup_v1_backup_proto_depIdxs = []int32{
-	32, // 0: pelorus.backup.v1.Stream.reused:type_name -> pelorus.backup.v1.Stream.ReusedEntry
+	33, // 0: pelorus.backup.v1.Stream.reused:type_name -> pelorus.backup.v1.Stream.ReusedEntry
 	14, // 1: pelorus.backup.v1.Segment.transactions:type_name -> pelorus.backup.v1.Transaction
 	15, // 2: pelorus.backup.v1.Segment.marks:type_name -> pelorus.backup.v1.Mark
 	2,  // 3: pelorus.backup.v1.Segment.stream:type_name -> pelorus.backup.v1.Stream
 	13, // 4: pelorus.backup.v1.Segment.running:type_name -> pelorus.backup.v1.RunningDdl
 	5,  // 5: pelorus.backup.v1.Block.segments:type_name -> pelorus.backup.v1.Segment
-	33, // 6: pelorus.backup.v1.Floors.first_seq:type_name -> pelorus.backup.v1.Floors.FirstSeqEntry
-	34, // 7: pelorus.backup.v1.IdleShards.shards:type_name -> pelorus.backup.v1.IdleShards.ShardsEntry
-	35, // 8: pelorus.backup.v1.Summary.manifests:type_name -> pelorus.backup.v1.Summary.ManifestsEntry
-	36, // 9: pelorus.backup.v1.Summary.verifications:type_name -> pelorus.backup.v1.Summary.VerificationsEntry
-	37, // 10: pelorus.backup.v1.Summary.layouts:type_name -> pelorus.backup.v1.Summary.LayoutsEntry
+	34, // 6: pelorus.backup.v1.Floors.first_seq:type_name -> pelorus.backup.v1.Floors.FirstSeqEntry
+	35, // 7: pelorus.backup.v1.IdleShards.shards:type_name -> pelorus.backup.v1.IdleShards.ShardsEntry
+	36, // 8: pelorus.backup.v1.Summary.manifests:type_name -> pelorus.backup.v1.Summary.ManifestsEntry
+	37, // 9: pelorus.backup.v1.Summary.verifications:type_name -> pelorus.backup.v1.Summary.VerificationsEntry
+	38, // 10: pelorus.backup.v1.Summary.layouts:type_name -> pelorus.backup.v1.Summary.LayoutsEntry
 	1,  // 11: pelorus.backup.v1.Layout.serving:type_name -> pelorus.backup.v1.ShardRef
-	38, // 12: pelorus.backup.v1.RunningDdl.since:type_name -> pelorus.backup.v1.RunningDdl.SinceEntry
+	39, // 12: pelorus.backup.v1.RunningDdl.since:type_name -> pelorus.backup.v1.RunningDdl.SinceEntry
 	0,  // 13: pelorus.backup.v1.Mark.kind:type_name -> pelorus.backup.v1.MarkKind
 	1,  // 14: pelorus.backup.v1.Base.shard:type_name -> pelorus.backup.v1.ShardRef
 	2,  // 15: pelorus.backup.v1.Base.stream:type_name -> pelorus.backup.v1.Stream
 	16, // 16: pelorus.backup.v1.Base.end:type_name -> pelorus.backup.v1.Location
-	40, // 17: pelorus.backup.v1.Base.ready_at:type_name -> google.protobuf.Timestamp
-	40, // 18: pelorus.backup.v1.Manifest.started_at:type_name -> google.protobuf.Timestamp
-	40, // 19: pelorus.backup.v1.Manifest.finished_at:type_name -> google.protobuf.Timestamp
+	42, // 17: pelorus.backup.v1.Base.ready_at:type_name -> google.protobuf.Timestamp
+	42, // 18: pelorus.backup.v1.Manifest.started_at:type_name -> google.protobuf.Timestamp
+	42, // 19: pelorus.backup.v1.Manifest.finished_at:type_name -> google.protobuf.Timestamp
 	17, // 20: pelorus.backup.v1.Manifest.bases:type_name -> pelorus.backup.v1.Base
-	40, // 21: pelorus.backup.v1.Verification.at:type_name -> google.protobuf.Timestamp
-	40, // 22: pelorus.backup.v1.Snapshot.previous_until:type_name -> google.protobuf.Timestamp
-	1,  // 23: pelorus.backup.v1.Cut.shard:type_name -> pelorus.backup.v1.ShardRef
-	16, // 24: pelorus.backup.v1.Cut.end:type_name -> pelorus.backup.v1.Location
-	40, // 25: pelorus.backup.v1.Plan.target:type_name -> google.protobuf.Timestamp
-	40, // 26: pelorus.backup.v1.Plan.point:type_name -> google.protobuf.Timestamp
-	21, // 27: pelorus.backup.v1.Plan.cuts:type_name -> pelorus.backup.v1.Cut
-	23, // 28: pelorus.backup.v1.Plan.orphans:type_name -> pelorus.backup.v1.Orphan
-	39, // 29: pelorus.backup.v1.Plan.partial_ddl:type_name -> pelorus.backup.v1.Plan.PartialDdlEntry
-	40, // 30: pelorus.backup.v1.Orphan.since:type_name -> google.protobuf.Timestamp
-	24, // 31: pelorus.backup.v1.Orphan.objects:type_name -> pelorus.backup.v1.OrphanObject
-	27, // 32: pelorus.backup.v1.BackupSpec.limits:type_name -> pelorus.backup.v1.Limits
-	25, // 33: pelorus.backup.v1.RestoreSpec.source:type_name -> pelorus.backup.v1.Source
-	40, // 34: pelorus.backup.v1.RestoreSpec.to_time:type_name -> google.protobuf.Timestamp
-	29, // 35: pelorus.backup.v1.RestoreSpec.part:type_name -> pelorus.backup.v1.Part
-	41, // 36: pelorus.backup.v1.PruneSpec.keep_for:type_name -> google.protobuf.Duration
-	9,  // 37: pelorus.backup.v1.IdleShards.ShardsEntry.value:type_name -> pelorus.backup.v1.Idle
-	18, // 38: pelorus.backup.v1.Summary.ManifestsEntry.value:type_name -> pelorus.backup.v1.Manifest
-	19, // 39: pelorus.backup.v1.Summary.VerificationsEntry.value:type_name -> pelorus.backup.v1.Verification
-	12, // 40: pelorus.backup.v1.Summary.LayoutsEntry.value:type_name -> pelorus.backup.v1.Layout
-	41, // [41:41] is the sub-list for method output_type
-	41, // [41:41] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	42, // 21: pelorus.backup.v1.Verification.at:type_name -> google.protobuf.Timestamp
+	42, // 22: pelorus.backup.v1.Snapshot.previous_until:type_name -> google.protobuf.Timestamp
+	21, // 23: pelorus.backup.v1.Snapshot.user_changes:type_name -> pelorus.backup.v1.UserChange
+	42, // 24: pelorus.backup.v1.UserChange.seen_at:type_name -> google.protobuf.Timestamp
+	40, // 25: pelorus.backup.v1.UserChange.written:type_name -> pelorus.backup.v1.UserChange.WrittenEntry
+	1,  // 26: pelorus.backup.v1.Cut.shard:type_name -> pelorus.backup.v1.ShardRef
+	16, // 27: pelorus.backup.v1.Cut.end:type_name -> pelorus.backup.v1.Location
+	42, // 28: pelorus.backup.v1.Plan.target:type_name -> google.protobuf.Timestamp
+	42, // 29: pelorus.backup.v1.Plan.point:type_name -> google.protobuf.Timestamp
+	22, // 30: pelorus.backup.v1.Plan.cuts:type_name -> pelorus.backup.v1.Cut
+	24, // 31: pelorus.backup.v1.Plan.orphans:type_name -> pelorus.backup.v1.Orphan
+	41, // 32: pelorus.backup.v1.Plan.partial_ddl:type_name -> pelorus.backup.v1.Plan.PartialDdlEntry
+	42, // 33: pelorus.backup.v1.Orphan.since:type_name -> google.protobuf.Timestamp
+	25, // 34: pelorus.backup.v1.Orphan.objects:type_name -> pelorus.backup.v1.OrphanObject
+	28, // 35: pelorus.backup.v1.BackupSpec.limits:type_name -> pelorus.backup.v1.Limits
+	26, // 36: pelorus.backup.v1.RestoreSpec.source:type_name -> pelorus.backup.v1.Source
+	42, // 37: pelorus.backup.v1.RestoreSpec.to_time:type_name -> google.protobuf.Timestamp
+	30, // 38: pelorus.backup.v1.RestoreSpec.part:type_name -> pelorus.backup.v1.Part
+	43, // 39: pelorus.backup.v1.PruneSpec.keep_for:type_name -> google.protobuf.Duration
+	9,  // 40: pelorus.backup.v1.IdleShards.ShardsEntry.value:type_name -> pelorus.backup.v1.Idle
+	18, // 41: pelorus.backup.v1.Summary.ManifestsEntry.value:type_name -> pelorus.backup.v1.Manifest
+	19, // 42: pelorus.backup.v1.Summary.VerificationsEntry.value:type_name -> pelorus.backup.v1.Verification
+	12, // 43: pelorus.backup.v1.Summary.LayoutsEntry.value:type_name -> pelorus.backup.v1.Layout
+	44, // [44:44] is the sub-list for method output_type
+	44, // [44:44] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_backup_v1_backup_proto_init() }
@@ -2799,7 +2915,7 @@ func file_pelorus_backup_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_backup_v1_backup_proto_rawDesc), len(file_pelorus_backup_v1_backup_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   39,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

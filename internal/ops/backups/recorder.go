@@ -30,6 +30,7 @@ const (
 type recorder struct {
 	*Manager
 	changed atomic.Bool
+	users   userChanges
 	// ready is true once the storage has been initialized and read.
 	ready bool
 	// last is the newest snapshot, which was still current at confirmed.
@@ -45,8 +46,7 @@ type pendingSnapshot struct {
 
 func (r *recorder) run(ctx context.Context) {
 	for _, prefix := range []string{
-		topo.KeyspacesRange, topo.UsersRange, topo.RoutingRulesRange, topo.MovementsRange, topo.SchemaChangesRange,
-		topo.CodeRange,
+		topo.KeyspacesRange, topo.RoutingRulesRange, topo.MovementsRange, topo.SchemaChangesRange, topo.CodeRange,
 	} {
 		go func() {
 			for range r.Topo.WatchRange(ctx, prefix) {
@@ -54,6 +54,12 @@ func (r *recorder) run(ctx context.Context) {
 			}
 		}()
 	}
+	go func() {
+		for users := range r.Topo.WatchRange(ctx, topo.UsersRange) {
+			r.users.observe(users)
+			r.changed.Store(true)
+		}
+	}()
 	for delay := time.Duration(0); retry.Sleep(ctx, delay) == nil; {
 		err := r.record(ctx)
 		r.mu.Lock()
@@ -135,10 +141,15 @@ func (r *recorder) observe(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if ref.Content != r.last.Content {
+	snapshot.UserChanges = r.users.take(export.At)
+	// A user who was created and dropped between two exports leaves the contents as they were.
+	if ref.Content != r.last.Content || len(snapshot.GetUserChanges()) > 0 {
 		snapshot.PreviousUntil = timestamppb.New(r.confirmed)
 		if n := len(r.pending); n >= maxPendingSnapshots { // the dropped one counts as part of a cutover
-			snapshot.PreviousUntil, r.pending = r.pending[n-1].snapshot.GetPreviousUntil(), r.pending[:n-1]
+			dropped := r.pending[n-1].snapshot
+			snapshot.PreviousUntil = dropped.GetPreviousUntil()
+			snapshot.UserChanges = joinUserChanges(dropped, snapshot)
+			r.pending = r.pending[:n-1]
 		}
 		r.demandIdleReports() // a restore to the latest point must include this change
 		r.last = ref

@@ -128,7 +128,7 @@ func (r *restore) topology(ctx context.Context) (*backup.Topology, error) {
 	if err != nil {
 		return nil, err
 	}
-	return a.Topology(ctx, r.plan.GetSnapshot())
+	return a.RestoredTopology(ctx, r.plan)
 }
 
 func (r *restore) sourceArchive() (backup.Archive, error) {

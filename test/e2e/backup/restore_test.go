@@ -208,3 +208,37 @@ func TestUnfinishedTransactions(t *testing.T) {
 		}
 	})
 }
+
+// TestRestoreAmongUserChanges restores a cluster to a time between changes of users that follow
+// each other faster than the snapshots of the topology.
+func TestRestoreAmongUserChanges(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	eachFlavor(t, func(t *testing.T, flavor string) {
+		s := startShop(t, flavor, servers.TempDir(t), 0, "")
+		db := s.DB("shop")
+		s.exec(db, "CREATE USER dismissed, teller IDENTIFIED BY 'old'")
+		s.awaitRestorable("shop")
+		s.awaitRestorable("shop")
+
+		s.exec(db, "DROP USER dismissed", "CREATE USER visitor", "ALTER USER teller IDENTIFIED BY 'current'")
+		// The control node learns of a change at about the same moment as the client.
+		const watchDelay = 30 * time.Millisecond
+		time.Sleep(watchDelay)
+		target := time.Now()
+		s.exec(db, "ALTER USER teller IDENTIFIED BY 'later'", "DROP USER visitor", "CREATE USER newcomer")
+		s.awaitRestorable("shop")
+		s.awaitRestorable("shop")
+		s.destroy()
+
+		r, _ := restoreCluster(t, flavor, "file://"+s.store, "--to-time", rfc3339(target))
+		listed := r.run("user list")
+		for name, want := range map[string]bool{"dismissed": false, "visitor": true, "newcomer": false} {
+			if strings.Contains(listed, name) != want {
+				t.Errorf("want the user %s to exist: %t\n%s", name, want, listed)
+			}
+		}
+		conn, err := client.Dial(t.Context(), client.Config{Addr: r.Gateway, User: "teller", Password: "current"})
+		must(t, err)
+		must(t, conn.Close())
+	})
+}
