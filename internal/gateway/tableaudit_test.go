@@ -218,3 +218,19 @@ func (b *fixture) administrationInStoredCode(t *testing.T) {
 	}
 	expectAll(t, c, "DROP PROCEDURE unstage", "DROP PROCEDURE restage", "DROP TABLE staged")
 }
+
+// auditedDynamicSQL has a server run DDL whose text is in neither the procedure nor the call.
+func (b *fixture) auditedDynamicSQL(t *testing.T) {
+	// The gateway itself runs the dynamic SQL of a user who can reach a spread database.
+	b.addDatabase(t, "staging", "main", 0x10, "")
+	b.newUser(t, "stager", "CREATE, DROP, CREATE ROUTINE, EXECUTE ON staging.*")
+	expectAll(t, b.login(t, "stager", "staging"), "CREATE TABLE staged (id int PRIMARY KEY)",
+		"CREATE PROCEDURE run(q text) BEGIN SET @q = q; PREPARE s FROM @q; EXECUTE s; END",
+		"CALL run(CONCAT('TRUN', 'CATE staged'))", "DO 0")
+	isCall := func(e audit.Entry) bool {
+		return e.Action == "MAY RUN DDL" && strings.HasPrefix(e.Detail, "dynamic SQL in CALL run(")
+	}
+	if entries := b.gw.audit.Recent(); !slices.ContainsFunc(entries, isCall) {
+		t.Errorf("the audit log lacks the call: %v", entries)
+	}
+}

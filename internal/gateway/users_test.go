@@ -53,6 +53,7 @@ func TestUsers(t *testing.T) {
 			t.Run("idle transaction", b.idleTransaction)
 		}
 		t.Run("audited tables", b.auditedTables)
+		t.Run("audited dynamic SQL", b.auditedDynamicSQL)
 	})
 }
 

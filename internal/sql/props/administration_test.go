@@ -34,6 +34,17 @@ func TestDDLOfStoredCode(t *testing.T) {
 		"EXECUTE IMMEDIATE CONCAT('ALTER TABLE ', p, ' DROP COLUMN c')":    "ALTER TABLE",
 		"BEGIN CREATE TEMPORARY TABLE t (a INT); SHOW CREATE TABLE t; END": "",
 		"BEGIN SELECT 'DROP TABLE t', @a; DROP PREPARE event; END":         "",
+
+		"EXECUTE IMMEDIATE CONCAT('DROP ', 'TABLE ', p)":                         "DROP TABLE",
+		"EXECUTE IMMEDIATE CONCAT('DROP ', p, ' t')":                             unknownDDL,
+		"EXECUTE IMMEDIATE CONCAT('SET ', p)":                                    unknownDDL,
+		"EXECUTE IMMEDIATE CONCAT('CALL ', p)":                                   unknownDDL,
+		"EXECUTE IMMEDIATE p":                                                    unknownDDL,
+		"EXECUTE IMMEDIATE ''":                                                   unknownDDL,
+		"EXECUTE of_the_client":                                                  unknownDDL,
+		"BEGIN SELECT q INTO @s FROM t; PREPARE s FROM @s; EXECUTE s; END":       unknownDDL,
+		"BEGIN SET @s = CONCAT('SELECT ', p); PREPARE s FROM @s; EXECUTE s; END": "",
+		"EXECUTE IMMEDIATE CONCAT('DROP TEMPORARY TABLE ', p)":                   "",
 	} {
 		if got := strings.Join(effectsOfBody(body).DDL, ", "); got != want {
 			t.Errorf("%s: got %q, want %q", body, got, want)

@@ -12,19 +12,43 @@ import (
 // returns false only if the code itself supplies the start of each text, and that start rules such
 // a statement out.
 func dynamicSQLMayAddColumn(code parse.Cursor, params []catalog.Param, mode parse.Mode) bool {
-	texts := dynamicTexts{code: code, params: params, mode: mode}
-	for i := range code {
-		rest := code[i:]
-		if rest.Is("PREPARE") && rest.At(2).Word == "FROM" {
-			rest.Take(3)
-		} else if !rest.Accept("EXECUTE", "IMMEDIATE") {
-			continue
+	return !dynamicTexts{code: code, params: params, mode: mode, accepts: startsWithoutColumn}.acceptsAll()
+}
+
+// unknownDDL stands for the kind of a statement whose text the code does not show.
+const unknownDDL = "dynamic SQL"
+
+// dynamicDDL returns the kinds of DDL that code may execute as texts, which can include unknownDDL.
+func dynamicDDL(code parse.Cursor, params []catalog.Param, mode parse.Mode) (kinds []string) {
+	isKnown := func(start parse.Cursor) bool {
+		if start.Empty() {
+			return false
 		}
-		if !texts.addsNoColumn(rest.Until(";", "USING")) {
+		if kind := kindOfDDL(start); kind != "" {
+			kinds = append(kinds, kind)
 			return true
 		}
+		return startsWithoutDDL(start)
 	}
-	return false
+	texts := dynamicTexts{code: code, params: params, mode: mode, accepts: isKnown}
+	if !texts.acceptsAll() || executesOthersStatement(code) {
+		kinds = append(kinds, unknownDDL)
+	}
+	return kinds
+}
+
+// executesOthersStatement reports whether code executes a statement that it does not prepare.
+func executesOthersStatement(code parse.Cursor) bool {
+	var prepared, executed []string
+	for i, x := range code {
+		switch next := code.At(i + 1); {
+		case x.Word == "PREPARE" && code.At(i+2).Word == "FROM":
+			prepared = append(prepared, strings.ToLower(next.Name))
+		case x.Word == "EXECUTE" && next.Word != "IMMEDIATE":
+			executed = append(executed, strings.ToLower(next.Name))
+		}
+	}
+	return slices.ContainsFunc(executed, func(name string) bool { return !slices.Contains(prepared, name) })
 }
 
 // dynamicTexts traces the texts of the dynamic SQL in one body back to its string literals.
@@ -32,12 +56,30 @@ type dynamicTexts struct {
 	code   parse.Cursor
 	params []catalog.Param
 	mode   parse.Mode
+	// accepts judges the tokens with which a text starts.
+	accepts func(start parse.Cursor) bool
 	// traced has the variables that are being examined. Appending to one keeps its start.
 	traced []string
 }
 
-// addsNoColumn examines an expression whose value is the text of a statement, or its start.
-func (d dynamicTexts) addsNoColumn(expr parse.Cursor) bool {
+// acceptsAll reports whether the code supplies the start of each text, and each is accepted.
+func (d dynamicTexts) acceptsAll() bool {
+	for i := range d.code {
+		rest := d.code[i:]
+		if rest.Is("PREPARE") && rest.At(2).Word == "FROM" {
+			rest.Take(3)
+		} else if !rest.Accept("EXECUTE", "IMMEDIATE") {
+			continue
+		}
+		if !d.acceptsText(rest.Until(";", "USING")) {
+			return false
+		}
+	}
+	return true
+}
+
+// acceptsText examines an expression whose value is the text of a statement, or its start.
+func (d dynamicTexts) acceptsText(expr parse.Cursor) bool {
 	var operands []parse.Cursor
 	if call := expr; call.Accept("CONCAT") {
 		operands = call.Group().Items()
@@ -50,7 +92,7 @@ func (d dynamicTexts) addsNoColumn(expr parse.Cursor) bool {
 		return false
 	}
 	if first := operands[0][0]; first.Kind != parse.LexString {
-		return d.variableAddsNoColumn(variableName(first))
+		return d.acceptsVariable(variableName(first))
 	}
 	// A name stands for each operand that is no literal.
 	var text strings.Builder
@@ -61,11 +103,11 @@ func (d dynamicTexts) addsNoColumn(expr parse.Cursor) bool {
 			text.WriteString("x")
 		}
 	}
-	return startsWithoutColumn(parse.Lexemes([]byte(text.String()), d.mode))
+	return d.accepts(parse.Lexemes([]byte(text.String()), d.mode))
 }
 
-// variableAddsNoColumn examines every value that the code gives to a variable.
-func (d dynamicTexts) variableAddsNoColumn(name string) bool {
+// acceptsVariable examines every value that the code gives to a variable.
+func (d dynamicTexts) acceptsVariable(name string) bool {
 	if slices.Contains(d.traced, name) {
 		return name == d.traced[len(d.traced)-1] // in a longer cycle, no variable may have a start
 	}
@@ -84,7 +126,7 @@ func (d dynamicTexts) variableAddsNoColumn(name string) bool {
 		if precededInStatement(d.code, i, "CALL") || followsInto(d.code, i) {
 			return false
 		}
-		if isAssigned && !d.addsNoColumn(value) {
+		if isAssigned && !d.acceptsText(value) {
 			return false
 		}
 		// If the first assignment only appends, the start comes from the caller.
@@ -139,4 +181,15 @@ func startsWithoutColumn(start parse.Cursor) bool {
 	}
 	return start.Is("(", "SELECT", "WITH", "SHOW", "EXPLAIN", "DO", "INSERT", "REPLACE", "UPDATE", "DELETE",
 		"CREATE", "DROP", "RENAME", "TRUNCATE", "ANALYZE", "OPTIMIZE", "CHECK")
+}
+
+// startsWithoutDDL reports whether no statement that starts with these tokens is DDL on a permanent
+// object, or calls a procedure that could have some.
+func startsWithoutDDL(start parse.Cursor) bool {
+	if start.Accept("SET") { // SET STATEMENT ... FOR can contain DDL
+		return start.At(0).Variable != "" || start.At(1).Word == "="
+	}
+	isTemporary := start.Is("CREATE", "DROP") && start.At(1).Word == "TEMPORARY"
+	return isTemporary ||
+		start.Is("(", "SELECT", "WITH", "SHOW", "EXPLAIN", "DO", "INSERT", "REPLACE", "UPDATE", "DELETE")
 }

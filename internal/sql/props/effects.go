@@ -38,7 +38,8 @@ type Effects struct {
 	MayAddColumn bool
 	// ReachesHidden is true if stored code may use a variable whose name starts with HiddenPrefix.
 	ReachesHidden bool
-	// DDL has the kinds of DDL in stored code and in its strings, such as "DROP TABLE".
+	// DDL has the kinds of DDL in stored code and in its strings, such as "DROP TABLE". It has
+	// "dynamic SQL" if the code executes a text whose kind it does not show.
 	DDL []string
 	// Unavailable describes a use of state that cannot be copied to a server, or is "".
 	Unavailable string

@@ -251,6 +251,10 @@ func (f *finder) addSettings(code parse.Cursor, params []catalog.Param) []string
 	if f.mode.MariaDB && dynamicSQLMayAddColumn(code, params, f.mode) {
 		f.effects.MayAddColumn = true
 	}
+	// The word EXECUTE in a string is no statement, because dynamic SQL cannot be nested.
+	if !f.scansLiterals {
+		f.effects.DDL = append(f.effects.DDL, dynamicDDL(code, params, f.mode)...)
+	}
 	settings := assignedSettings(code, params)
 	f.effects.Settings = append(f.effects.Settings, settings...)
 	return settings
