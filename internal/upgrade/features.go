@@ -13,11 +13,15 @@ type Feature struct {
 	Since Version
 }
 
-// Features lists the features that some cluster may lack. There are none before release 1.0,
-// because a changed format gets a new oldest release instead; see docs/design/cluster-version.md.
+// RestoreOfLookupPlacement makes the copy of such a table unsharded. An older control node that
+// took the workflow over would give the copy the lookup vindex, which does not lead to its rows.
+var RestoreOfLookupPlacement = Feature{Name: "restoring a table that a lookup vindex places", Since: Version{0, 5}}
+
+// Features lists the features that some cluster may lack. Before release 1.0, a changed format gets
+// a new oldest release instead; see docs/design/cluster-version.md.
 // Declare each as a variable in this file, and delete it, with its checks, once Own().Oldest() has
 // reached its version.
-func Features() []Feature { return nil }
+func Features() []Feature { return []Feature{RestoreOfLookupPlacement} }
 
 // Active reports whether a cluster may use the feature. It may not while its version is unknown.
 func (f Feature) Active(cluster fact.Fact[Version]) bool {

@@ -23,6 +23,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -347,6 +349,37 @@ func (r *partRestore) scratchHosts(cuts []*backupv1.Cut) (map[string]*topov1.Tab
 	return r.chooseHosts(r.spec.GetKeyspaces()[0], flavors, nil, nil)
 }
 
+// checkLookups examines the restored tables whose primary vindex is a lookup.
+func (r *partRestore) checkLookups(ctx context.Context, o *original) error {
+	if r.table == "" {
+		var serving []string
+		for _, shard := range servingShards(r.Fleet.Keyspaces()[r.keyspace]) {
+			serving = append(serving, shard.GetName())
+		}
+		if err := o.checkLookups(serving); err != nil {
+			return r.refuseDatabase(err)
+		}
+		return nil
+	}
+	if placingLookup(o.doc, r.table) == nil {
+		return nil
+	}
+	version, err := clusterversion.Read(ctx, r.Topo)
+	if err != nil {
+		return err
+	}
+	if err := upgrade.RestoreOfLookupPlacement.Require(version); err != nil {
+		return run.Permanent(err)
+	}
+	r.work.Note(r.copy(), "it is unsharded, because a lookup vindex placed the rows of the original")
+	return nil
+}
+
+// refuseDatabase is refuse for a cause that does not concern the restore of a single table.
+func (r *partRestore) refuseDatabase(cause error) error {
+	return r.refuse("%v; restore single tables with --table, or the keyspace with --into", cause)
+}
+
 func (r *partRestore) check(ctx context.Context) error {
 	if err := r.checkTarget(ctx); err != nil {
 		return err
@@ -355,9 +388,8 @@ func (r *partRestore) check(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if name := o.placedByLookup(r.table); name != "" {
-		return r.refuse("a lookup vindex places the rows of table %s, so their shards cannot be computed; "+
-			"restore the keyspace with --into", name)
+	if err := r.checkLookups(ctx, o); err != nil {
+		return err
 	}
 	cuts := o.sources(r.table)
 	hosts, err := r.scratchHosts(cuts)

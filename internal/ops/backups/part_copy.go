@@ -415,7 +415,11 @@ func (p *pass) planLoad(
 		if found.Counter() > staged.Counter() {
 			counters[name] = found.Counter()
 		}
-		load.Tables = append(load.Tables, p.destination.route(name, p.staging(i)))
+		route, err := p.destination.route(shard, name, p.staging(i))
+		if err != nil {
+			return nil, nil, p.refuseDatabase(err)
+		}
+		load.Tables = append(load.Tables, route)
 	}
 	return load, counters, nil
 }
@@ -601,16 +605,6 @@ func (p *pass) readDestination(ctx context.Context) error {
 	p.dbName = d.DBName
 	p.destination = destination{doc: p.placement(p.source, d, primaries), home: d.Home(), shards: shardNames(primaries)}
 	return nil
-}
-
-// placement returns the vschema whose entries place the copies, under the names of the originals.
-// A table that is restored into a compact database is unsharded, so that it changes no other.
-func (r *partRestore) placement(o *original, target *topo.Database, primaries []shards.Primary) *vschema.Document {
-	isSpread := vschema.IsSharded(target.VSchema) || len(primaries) > 1
-	if r.table != "" && !isSpread {
-		return new(vschema.Document)
-	}
-	return o.doc
 }
 
 type onTarget func(ctx context.Context, target shards.Primary, conn *client.Conn) error

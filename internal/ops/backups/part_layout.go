@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/loader"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -89,21 +90,58 @@ func (o *original) sources(table string) (cuts []*backupv1.Cut) {
 	return cuts
 }
 
-// placedByLookup returns a table whose primary vindex is a lookup, or "". It examines one table, or
-// all if only is "".
-func (o *original) placedByLookup(only string) string {
+// placingLookup returns the lookup table of a table's primary vindex, or nil if it has none.
+func placingLookup(doc *vschema.Document, table string) *vindex.LookupTable {
+	primary := doc.Tables[table].ColumnVindexes
+	if doc.Placement(table) != vschema.Sharded || len(primary) == 0 {
+		return nil
+	}
+	def := doc.Vindexes[primary[0].Name]
+	v, _ := vindex.New(def.Type, "", def.Params, vindex.Options{}) // the agents report an invalid one
+	if lookup, isLookup := v.(vindex.Lookup); isLookup {
+		return lookup.Table()
+	}
+	return nil
+}
+
+// checkLookups fails unless a copy of the whole database on the given shards can have the tables
+// whose primary vindex is a lookup.
+func (o *original) checkLookups(targets []string) error {
 	for _, name := range slices.Sorted(maps.Keys(o.doc.Tables)) {
-		isSelected := only == "" || only == name
-		if !isSelected || o.doc.Placement(name) != vschema.Sharded {
+		lookup := placingLookup(o.doc, name)
+		if lookup == nil {
 			continue
 		}
-		def := o.doc.Vindexes[o.doc.Tables[name].ColumnVindexes[0].Name]
-		v, _ := vindex.New(def.Type, "", def.Params, vindex.Options{}) // the agents report an invalid one
-		if _, isLookup := v.(vindex.Lookup); isLookup {
-			return name
+		// A live lookup table lacks the entries that were deleted since, which would hide rows.
+		_, isDeclared := o.doc.Tables[lookup.Name]
+		isCopied := lookup.Database == o.Name || lookup.Database == "" && isDeclared
+		if !isCopied {
+			return fmt.Errorf("the lookup table %s, which places the rows of table %s, is in another database",
+				lookup.Name, name)
+		}
+		for _, c := range o.sources(name) {
+			if _, err := coveringShard(targets, c.GetShard().GetName(), name); err != nil {
+				return err
+			}
 		}
 	}
-	return ""
+	return nil
+}
+
+// coveringShard returns the one of targets that has the whole key range of source. The keyspace IDs
+// of a table that a lookup places cannot be computed, so only that shard can take its rows.
+func coveringShard(targets []string, source, table string) (string, error) {
+	old, err := vindex.ParseShardName(source)
+	if err != nil {
+		return "", err
+	}
+	for _, shard := range targets {
+		if keys, err := vindex.ParseShardName(shard); err == nil && keys.Covers(old) {
+			return shard, nil
+		}
+	}
+	return "", fmt.Errorf("a lookup vindex places the rows of table %s, and their shard %s has been split",
+		table, source)
 }
 
 // withoutOrphans removes what an open workflow was still filling or had not put into use.
@@ -142,11 +180,27 @@ type destination struct {
 	shards []string
 }
 
-// route returns the instruction to copy a table into a staging table.
-func (d destination) route(table, staging string) *tabletv1.LoadedTable {
+// placement returns the vschema whose entries place the copies, under the names of the originals.
+// A table that is restored into a compact database is unsharded, so that it changes no other. So
+// is one that a lookup has placed, because the live lookup table may no longer lead to its rows.
+func (r *partRestore) placement(o *original, target *topo.Database, primaries []shards.Primary) *vschema.Document {
+	isSpread := vschema.IsSharded(target.VSchema) || len(primaries) > 1
+	staysSharded := isSpread && placingLookup(o.doc, r.table) == nil
+	if r.table != "" && !staysSharded {
+		return new(vschema.Document)
+	}
+	return o.doc
+}
+
+// route returns the instruction to copy a table from the old shard source into a staging table.
+func (d destination) route(source, table, staging string) (*tabletv1.LoadedTable, error) {
+	if placingLookup(d.doc, table) != nil {
+		shard, err := coveringShard(d.shards, source, table)
+		return &tabletv1.LoadedTable{Name: &table, Into: &staging, Shard: &shard}, err
+	}
 	out := loader.Route(d.doc, table, d.home, d.shards)
 	out.Into = &staging
-	return out
+	return out, nil
 }
 
 // addEntry gives a table in the live vschema the placement that another has in from. It reports

@@ -71,8 +71,33 @@ func TestShardsToRebuild(t *testing.T) {
 	if o.readsFrom("-80", "country") {
 		t.Error("a reference table would be copied from two shards")
 	}
-	if got := []string{o.placedByLookup(""), o.placedByLookup("orders")}; !slices.Equal(got, []string{"letters", ""}) {
-		t.Errorf("the tables that a lookup places are %q", got)
+}
+
+func TestTablesThatALookupPlaces(t *testing.T) {
+	withLookupTable := func(name string) *original {
+		return archivedDatabase(t, strings.Replace(archivedVSchema, "emails", name, 1))
+	}
+	for _, c := range []struct{ lookup, shards, refusal string }{
+		{"shop.emails", "-80 80-", ""},
+		{"pinned", "-", ""},
+		{"shop.emails", "-40 40-80 80-", "shard -80 has been split"},
+		{"side.emails", "-80 80-", "in another database"},
+		{"undeclared", "-80 80-", "in another database"},
+	} {
+		err := withLookupTable(c.lookup).checkLookups(strings.Fields(c.shards))
+		if (err == nil) != (c.refusal == "") || err != nil && !strings.Contains(err.Error(), c.refusal) {
+			t.Errorf("%+v: got %v", c, err)
+		}
+	}
+	to := destination{doc: withLookupTable("shop.emails").doc, shards: []string{"-40", "40-"}}
+	if route, err := to.route("80-", "letters", "staging"); err != nil || route.GetShard() != "40-" {
+		t.Errorf("the rows of a merged shard get the route %v (%v)", route, err)
+	}
+	if _, err := to.route("-80", "letters", "staging"); err == nil {
+		t.Error("the rows of a split shard get a route")
+	}
+	if route, err := to.route("-80", "orders", "staging"); err != nil || route.GetVindexType() != "hash" {
+		t.Errorf("the lookup's owner gets the route %v (%v)", route, err)
 	}
 }
 

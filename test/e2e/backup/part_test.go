@@ -3,6 +3,7 @@ package backup
 import (
 	"database/sql"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -343,6 +344,52 @@ func TestRestoreDatabase(t *testing.T) {
 		s.sub("a table of a dropped database, elsewhere", func(s store) {
 			s.run("backup restore shop --table cart --into-database blog --into-table cart" + at)
 			s.wantRows("SELECT id FROM blog.cart", `"10"`, `"11"`, `"12"`, `"13"`)
+		})
+	})
+}
+
+// TestRestoreRowsThatALookupPlaces restores a table whose rows have since lost their lookup rows.
+func TestRestoreRowsThatALookupPlaces(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	eachFlavor(t, func(t *testing.T, flavor string) {
+		s := startStore(t, flavor, false)
+		file := filepath.Join(t.TempDir(), "vschema.json")
+		must(t, os.WriteFile(file, []byte(`{"sharded": true,
+		  "vindexes": {"h": {"type": "hash"}, "by_order": {"type": "lookup_unique", "owner": "orders",
+		    "params": {"table": "commerce.order_shard", "from": "id", "to": "keyspace_id"}}},
+		  "tables": {
+		    "orders": {"column_vindexes": [{"column": "buyer", "name": "h"}, {"column": "id", "name": "by_order"}]},
+		    "order_shard": {"column_vindexes": [{"column": "id", "name": "h"}]},
+		    "item": {"column_vindexes": [{"column": "order_id", "name": "by_order"}]}}}`), 0o600))
+		s.run("vschema apply commerce --file " + file)
+		// The buyers 1 and 4 are on different shards.
+		s.exec(s.db, "CREATE TABLE order_shard (id INT PRIMARY KEY, keyspace_id VARBINARY(8))",
+			"CREATE TABLE orders (buyer INT, id INT, PRIMARY KEY (buyer, id))",
+			"CREATE TABLE item (order_id INT PRIMARY KEY, n INT)",
+			"INSERT INTO orders VALUES (4, 1), (1, 4)", "INSERT INTO item VALUES (1, 10), (4, 40)")
+		placed := s.onServers("SELECT SUM(n) FROM commerce.item")
+		at := "--to-time " + s.mark()
+		s.exec(s.db, "DELETE FROM item", "DELETE FROM orders")
+		wantItems := func(s store, table string) {
+			s.t.Helper()
+			s.wantRows("SELECT n FROM "+table, `"10"`, `"40"`)
+			s.wantRows("SELECT n FROM "+table+" WHERE order_id = 1", `"10"`)
+			s.wantRows("SELECT n FROM "+table+" WHERE order_id = 4", `"40"`)
+		}
+
+		s.sub("table", func(s store) {
+			s.restoreTable("item", at)
+			wantItems(s, "item_old")
+		})
+		s.sub("database", func(s store) {
+			s.run("backup restore commerce --wait --into-database earlier " + at)
+			wantItems(s, "earlier.item")
+			if got := s.onServers("SELECT SUM(n) FROM earlier.item"); !slices.Equal(got, placed) {
+				s.t.Errorf("the shards have the sums %v, want %v", got, placed)
+			}
+			s.exec(s.db, "INSERT INTO earlier.orders VALUES (4, 2)", "INSERT INTO earlier.item VALUES (2, 20)")
+			s.wantRows("SELECT n FROM earlier.item WHERE order_id = 2", `"20"`)
+			s.wantRows("SELECT id FROM commerce.order_shard")
 		})
 	})
 }
