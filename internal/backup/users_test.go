@@ -36,11 +36,11 @@ func TestUsersOfARestore(t *testing.T) {
 		// want has the restored state for each second from 1 on.
 		want []int
 	}{
-		"complete":                 {changes: []int{1, 2, 3, 4}, want: []int{1, 2, 3, 4}},
-		"from two control nodes":   {changes: []int{3, 4, 1, 2, 3}, want: []int{1, 2, 3, 4}},
-		"with a gap":               {changes: []int{2, 4}, want: []int{1, 2, 2, 2}},
-		"of another epoch":         {epoch: 7, changes: []int{2, 3}, want: []int{1, 1, 1, 1}},
-		"from an earlier release":  {want: []int{1, 1, 1, 1}},
+		"complete":                {changes: []int{1, 2, 3, 4}, want: []int{1, 2, 3, 4}},
+		"from two control nodes":  {changes: []int{3, 4, 1, 2, 3}, want: []int{1, 2, 3, 4}},
+		"with a gap":              {changes: []int{2, 4}, want: []int{1, 2, 2, 2}},
+		"of another epoch":        {epoch: 7, changes: []int{2, 3}, want: []int{1, 1, 1, 1}},
+		"from an earlier release": {want: []int{1, 1, 1, 1}},
 	} {
 		store := new(crashingStore)
 		store.writesLeft.Store(100)

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -222,8 +223,8 @@ func TestRestoreAmongUserChanges(t *testing.T) {
 
 		s.exec(db, "DROP USER dismissed", "CREATE USER visitor", "ALTER USER teller IDENTIFIED BY 'current'")
 		// The control node learns of a change at about the same moment as the client.
-		const watchDelay = 30 * time.Millisecond
-		time.Sleep(watchDelay)
+		const watchDelay = 100 * time.Millisecond
+		must(t, retry.Sleep(t.Context(), watchDelay))
 		target := time.Now()
 		s.exec(db, "ALTER USER teller IDENTIFIED BY 'later'", "DROP USER visitor", "CREATE USER newcomer")
 		s.awaitRestorable("shop")
