@@ -43,7 +43,8 @@ type Effects struct {
 	Advanced, LastValues []string
 	// OracleSequenceIn is a database whose sequence is used as in s.nextval, or "".
 	OracleSequenceIn string
-	// DDL has the kinds of DDL in stored code and in its strings, such as "DROP TABLE".
+	// DDL has the kinds of DDL in stored code and in its strings, such as "DROP TABLE". It has
+	// "dynamic SQL" if the code executes a text whose kind it does not show.
 	DDL []string
 	// Unavailable describes a use of state that cannot be copied to a server, or is "".
 	Unavailable string
