@@ -182,6 +182,10 @@ func TestDetachVSchema(t *testing.T) {
 	if n := len(cluster.Database("shop_old").Table("t").ColumnVindexes); n != 2 {
 		t.Errorf("the copy has %d vindexes, want 2", n)
 	}
+	placedByLookup := strings.Replace(inputs["shop"].JSON, `{"column": "id", "name": "hash"},`, "", 1)
+	if text, _, err := DetachVSchema(placedByLookup, "shop", map[string]string{"shop": "shop_old"}); err == nil {
+		t.Errorf("a copy would find its rows through a live lookup table:\n%s", text)
+	}
 }
 
 func FuzzNames(f *testing.F) {

@@ -12,7 +12,7 @@ import (
 // DetachVSchema returns the vschema for a copy of database from. names has the new name of each
 // database that is copied with it, and its own. No other vschema finds its tables by name, and
 // writes to it never reach or wait for the tables of a live database. Sequences there stay in use.
-// notes describes what was removed.
+// notes describes what was removed. It fails if a table's primary vindex is such a lookup.
 func DetachVSchema(text, from string, names map[string]string) (out string, notes []string, _ error) {
 	doc := new(vschema.Document)
 	if text != "" {
@@ -79,9 +79,9 @@ func DetachVSchema(text, from string, names map[string]string) (out string, note
 		switch v := doc.Vindexes[name]; {
 		case !foreign[name]:
 		case primary[name]:
-			notes = append(notes, fmt.Sprintf("vindex %s reads the live table %s", name, v.Params["table"]))
-			v.Owner = ""
-			doc.Vindexes[name] = v
+			// A query by that key would miss each row whose entry has changed since the restore point.
+			return "", nil, fmt.Errorf("cannot copy database %s: its primary vindex %s would read the live table %s; "+
+				"restore single tables instead, or the whole cluster", from, name, v.Params["table"])
 		default:
 			notes = append(notes, fmt.Sprintf("vindex %s is removed, because its table %s is in another keyspace",
 				name, v.Params["table"]))
