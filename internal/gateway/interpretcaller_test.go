@@ -9,7 +9,7 @@ import (
 )
 
 // codeForRestrictedCaller runs the statements that cannot simply go through the definer's
-// procedure, for a caller who has only EXECUTE.
+// procedure, for a caller who has little more than EXECUTE.
 func (b *fixture) codeForRestrictedCaller(t *testing.T) {
 	root := connect(t, b.addr, "bank")
 	expectAll(t, root, "CREATE TABLE member (id int PRIMARY KEY, n int, mail int, UNIQUE KEY (mail)) SHARD BY (id)",
@@ -17,7 +17,8 @@ func (b *fixture) codeForRestrictedCaller(t *testing.T) {
 		"CREATE TABLE ticket (id int AUTO_INCREMENT PRIMARY KEY, n int)",
 		"CREATE TABLE summary (id int PRIMARY KEY, n int)", "CREATE VIEW members AS SELECT * FROM member",
 		"CREATE FUNCTION twice(n int) RETURNS int DETERMINISTIC RETURN 2 * n")
-	b.newUser(t, "app", "EXECUTE ON bank.*")
+	// A privilege on one column changes the error with which a server hides a table's definition.
+	b.newUser(t, "app", "EXECUTE ON bank.*", "SELECT (id) ON bank.member")
 	// Connector/J asks for the count of matched rows by default.
 	c, err := client.Dial(t.Context(), client.Config{
 		Addr: b.addr, User: "app", Password: "pw-app", Database: "bank", MultiStatements: true, FoundRows: true,
@@ -59,7 +60,7 @@ func (b *fixture) codeForRestrictedCaller(t *testing.T) {
 			"INSERT INTO member VALUES (3, 1, 1), (6, 2, 2); "+test.body+"; END")
 		// The second call finds the connection and the temporary table of the first.
 		expectAll(t, c, "CALL "+name+" => "+test.want, "CALL "+name+" => "+test.want,
-			"1142 SELECT * FROM member", "1142 TRUNCATE summary", "1142 DROP TABLE summary")
+			"1143 SELECT n FROM member", "1142 TRUNCATE summary", "1142 DROP TABLE summary")
 	}
 	expectAll(t, root, "CREATE PROCEDURE names_database() BEGIN DELETE FROM member; "+
 		"CREATE TEMPORARY TABLE origin (name varchar(64) DEFAULT (DATABASE())); END")
@@ -101,4 +102,18 @@ func (b *fixture) definerLeavesNoValues(t *testing.T) {
 	if strings.Contains(sent, "987654") {
 		t.Errorf("the caller's connection got the rows of the gather as plain text: %.500s", sent)
 	}
+}
+
+// codeForCallerWithColumns uses a temporary table for a caller who may read only some columns of
+// its source.
+func (b *fixture) codeForCallerWithColumns(t *testing.T) {
+	expectAll(t, connect(t, b.addr, "bank"),
+		"CREATE TABLE voucher (id bigint PRIMARY KEY, memo varchar(20), stamps int) SHARD BY (id)",
+		"INSERT INTO voucher VALUES (1, 'one', 1), (4, 'four', 1), (6, 'six', 0)",
+		"CREATE PROCEDURE review(which bigint) BEGIN "+
+			"CREATE TEMPORARY TABLE recent SELECT id, stamps FROM voucher WHERE id BETWEEN which - 5 AND which; "+
+			"SELECT memo FROM recent JOIN voucher USING (id) WHERE recent.stamps > 0 ORDER BY id DESC LIMIT 1; "+
+			"DROP TEMPORARY TABLE recent; END")
+	b.newUser(t, "filer", "SELECT (id, memo), INSERT (id, memo) ON bank.voucher", "EXECUTE ON PROCEDURE bank.review")
+	expectAll(t, b.login(t, "filer", "bank"), "CALL review(6) => four", "CALL review(3) => one")
 }

@@ -101,8 +101,9 @@ func (clients) Clerks(s *soak) client {
 type office struct {
 	gateways []devcluster.Process
 	// pools has those of each user in the order of gateways.
-	pools map[string][]*sql.DB
-	told  *ledger
+	pools          map[string][]*sql.DB
+	told           *ledger
+	hasOldGateways func() bool
 
 	mu sync.Mutex
 	// answered counts the statements that must have an audit entry.
@@ -118,7 +119,7 @@ type auditEntry struct {
 func newOffice(s *soak) *office {
 	o := &office{
 		gateways: s.list(devcluster.RoleGateway), pools: map[string][]*sql.DB{}, told: newLedger(),
-		answered: map[auditEntry]int{},
+		answered: map[auditEntry]int{}, hasOldGateways: s.hasOldGateways.Load,
 	}
 	o.pools[clerk] = bank.GatewaysAs(s.t, s.Cluster, clerk, clerkPassword, depot)
 	// As on a server, the deputy may select the database only after it has activated the role.
@@ -181,7 +182,8 @@ func (o *office) file(ctx context.Context, rng *rand.Rand, user string, turn, id
 	if action := forbidden()[format]; action != "" {
 		expectEntry(action, audit.Denied)
 	}
-	if turn%4 == 0 {
+	// The previous release cannot run that procedure for these users.
+	if turn%4 == 0 && !o.hasOldGateways() {
 		return review(ctx, conn, user, id)
 	}
 	return nil

@@ -37,9 +37,11 @@ const (
 	// sessionSQL makes a session independent of the server's defaults. A statement that waits for a
 	// metadata lock blocks all other users of its table, so the wait is short. Without the checks,
 	// adding a foreign key reads no rows. The sql_mode and the time zone let a copy store every
-	// value unchanged.
+	// value unchanged. Under NO_ENGINE_SUBSTITUTION, a MariaDB server that enforces InnoDB refuses
+	// CREATE TABLE ... LIKE for any partitioned table.
 	sessionSQL = "SET NAMES utf8mb4, autocommit = 1, foreign_key_checks = 0, time_zone = '+00:00', " +
 		"sql_mode = 'NO_ENGINE_SUBSTITUTION,NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', " +
+		"/*M! sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', */ " +
 		"lock_wait_timeout = 3, sql_quote_show_create = 1, sql_select_limit = 18446744073709551615, " +
 		"sql_big_selects = 1 /*!80003 , information_schema_stats_expiry = 0 */ " +
 		"/*!80400 , restrict_fk_on_non_standard_key = OFF */"

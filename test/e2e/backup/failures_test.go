@@ -233,10 +233,13 @@ func TestOutages(t *testing.T) {
 			}
 			s.fails("backup create shop --wait", "PLR2302")
 			s.awaitOutput("doctor", "binlog archive is")
-			if binlogs(primary) < 10 || binlogs(replica) < 10 {
-				s.t.Errorf("binlogs were purged before they were archived: %d and %d", binlogs(primary),
-					binlogs(replica))
-			}
+			// The replica may have yet to apply the last rows. A purged file would never return.
+			s.WaitFor("both servers to have all binlogs that are not archived", func() error {
+				if binlogs(primary) < 10 || binlogs(replica) < 10 {
+					return fmt.Errorf("they have %d and %d", binlogs(primary), binlogs(replica))
+				}
+				return nil
+			})
 			must(s.t, os.Rename(s.store+".away", s.store))
 			s.awaitRestorable("shop")
 			if k := s.list("shop"); len(k.GetRestorable()) != 1 || len(k.GetBackups()) != 1 {

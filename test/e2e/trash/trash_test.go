@@ -61,6 +61,7 @@ func TestTrash(t *testing.T) {
 		{"busy parents", (*fixture).busyParents},
 		{"killed late", (*fixture).killedLate},
 		{"refused early", (*fixture).refusedEarly},
+		{"partitioned", (*fixture).partitioned},
 		{"agent is down", (*fixture).agentIsDown},
 		{"primary returns", (*fixture).primaryReturns},
 		{"first database", (*fixture).firstDatabase},
