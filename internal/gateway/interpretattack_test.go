@@ -45,6 +45,7 @@ func TestStoredCodeAttacks(t *testing.T) {
 		t.Run("caller's privileges", b.definerLacksCallersPrivileges)
 		t.Run("definer's privileges", b.callerLacksDefinersPrivileges)
 		t.Run("restricted caller", b.codeForRestrictedCaller)
+		t.Run("lost connection", b.codeEndsWithItsConnection)
 		t.Run("caller with columns", b.codeForCallerWithColumns)
 		t.Run("values on the connection", b.definerLeavesNoValues)
 		t.Run("view", b.viewKeepsItsDefiner)

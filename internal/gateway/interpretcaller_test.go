@@ -4,7 +4,9 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
@@ -15,6 +17,8 @@ func (b *fixture) codeForRestrictedCaller(t *testing.T) {
 	expectAll(t, root, "CREATE TABLE member (id int PRIMARY KEY, n int, mail int, UNIQUE KEY (mail)) SHARD BY (id)",
 		"CREATE TABLE score (id int AUTO_INCREMENT PRIMARY KEY, n int) SHARD BY (id)",
 		"CREATE TABLE ticket (id int AUTO_INCREMENT PRIMARY KEY, n int)",
+		"CREATE TABLE watched (id int PRIMARY KEY, n int) SHARD BY (id)",
+		"CREATE TRIGGER watches AFTER UPDATE ON watched FOR EACH ROW INSERT INTO ticket (n) VALUES (NEW.n)",
 		"CREATE TABLE summary (id int PRIMARY KEY, n int)", "CREATE VIEW members AS SELECT * FROM member",
 		"CREATE FUNCTION twice(n int) RETURNS int DETERMINISTIC RETURN 2 * n")
 	// A privilege on one column changes the error with which a server hides a table's definition.
@@ -39,6 +43,8 @@ func (b *fixture) codeForRestrictedCaller(t *testing.T) {
 			"SET @id = LAST_INSERT_ID(); SELECT CONCAT(SUM(n), ' ', MIN(id) = @id) FROM score", "15 1"},
 		{"DELETE FROM ticket; INSERT INTO ticket (n) SELECT n FROM member ORDER BY id ON DUPLICATE KEY UPDATE n = 0; " +
 			"SET @id = LAST_INSERT_ID(); SELECT MIN(id) = @id FROM ticket", "1"},
+		{"DELETE FROM watched; INSERT INTO watched VALUES (1, 1), (4, 1); " +
+			"INSERT INTO watched VALUES (1, 1), (4, 2) ON DUPLICATE KEY UPDATE n = VALUES(n); SELECT ROW_COUNT()", "3"},
 		{"CREATE TABLE numbers (id int PRIMARY KEY, n int); ALTER TABLE numbers MODIFY n bigint; " +
 			"INSERT IGNORE INTO numbers VALUES (1, 99999999999); SELECT n INTO @n FROM numbers; " +
 			"DROP TABLE numbers; SELECT @n", "99999999999"},
@@ -116,4 +122,39 @@ func (b *fixture) codeForCallerWithColumns(t *testing.T) {
 			"DROP TEMPORARY TABLE recent; END")
 	b.newUser(t, "filer", "SELECT (id, memo), INSERT (id, memo) ON bank.voucher", "EXECUTE ON PROCEDURE bank.review")
 	expectAll(t, b.login(t, "filer", "bank"), "CALL review(6) => four", "CALL review(3) => one")
+}
+
+// codeEndsWithItsConnection kills the connection that has a procedure's temporary table, between
+// two of its statements. The next one must not reach the permanent table of that name.
+func (b *fixture) codeEndsWithItsConnection(t *testing.T) {
+	root := connect(t, b.addr, "bank")
+	b.newUser(t, "sweeper", "ALL ON bank.*")
+	c := b.login(t, "sweeper", "bank")
+	// The ID 4 is not on the home shard, which has the temporary table.
+	expectAll(t, c, "CREATE TABLE covered (id int PRIMARY KEY)", "INSERT INTO covered VALUES (1)",
+		"CREATE TABLE phase (id int PRIMARY KEY, n int) SHARD BY (id)", "INSERT INTO phase VALUES (4, 0)",
+		"CREATE PROCEDURE sweeps() BEGIN CREATE TEMPORARY TABLE covered (id int PRIMARY KEY); "+
+			"UPDATE phase SET n = 1 WHERE id = 4; "+
+			"WHILE (SELECT n + SLEEP(0.01) FROM phase WHERE id = 4) = 1 DO BEGIN END; END WHILE; "+
+			"SELECT COUNT(*) INTO @n FROM phase; DELETE FROM covered; END")
+	done := make(chan error, 1)
+	go func() {
+		_, err := c.Exec(t.Context(), "CALL sweeps()")
+		done <- err
+	}()
+	for firstValue(t, root, "SELECT n FROM phase WHERE id = 4") != "1" {
+		if len(done) > 0 || retry.Sleep(t.Context(), 10*time.Millisecond) != nil {
+			t.Fatal("the procedure does not wait")
+		}
+	}
+	admin := connect(t, b.servers[0].Addr, "")
+	ids := firstValue(t, admin, "SELECT GROUP_CONCAT(ID) FROM information_schema.PROCESSLIST WHERE USER LIKE '%sweeper%'")
+	for id := range strings.SplitSeq(ids, ",") {
+		expectAll(t, admin, "KILL "+id)
+	}
+	expectAll(t, root, "UPDATE phase SET n = 2 WHERE id = 4")
+	if err := <-done; err == nil {
+		t.Error("the procedure has succeeded without its temporary table")
+	}
+	expectAll(t, root, "SELECT COUNT(*) FROM covered => 1")
 }

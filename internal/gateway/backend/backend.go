@@ -160,10 +160,10 @@ type Backend struct {
 	fixedTime     int64         // microseconds since the epoch, or 0; see FixTime
 	defaultLevels defaultLevels
 
-	txMu      sync.Mutex // guards Tx.shardSessions during parallel execution
-	abortErr  error      // client error if a server aborted the transaction mid-statement
-	stateLost bool       // a reserved connection and its state were lost
-	effects   effectMemo // of the current statement
+	txMu      sync.Mutex  // guards Tx.shardSessions during parallel execution
+	abortErr  error       // client error if a server aborted the transaction mid-statement
+	stateLost atomic.Bool // a reserved connection and its state were lost
+	effects   effectMemo  // of the current statement
 
 	runMu     sync.Mutex
 	running   map[*pool.Conn]bool       // connections used by the executor; true if a KILL is pending

@@ -244,7 +244,7 @@ func (b *Backend) FailShardSession(p *ShardSession, err error) {
 // not be called while a statement is running.
 func (b *Backend) CheckReservedConns() error {
 	// This runs before every command, and most sessions have nothing to check.
-	if !b.Tx.reserved && !b.stateLost {
+	if !b.Tx.reserved && !b.stateLost.Load() {
 		return nil
 	}
 	for _, p := range slices.Clone(b.Tx.shardSessions) {
@@ -261,7 +261,14 @@ func (b *Backend) CheckReservedConns() error {
 			b.Drop(p) // harmless if the connection is not reserved
 		}
 	}
-	if b.stateLost {
+	return b.CheckStateKept()
+}
+
+// CheckStateKept is like CheckReservedConns, but reports only a loss that the session has noticed
+// already. It must precede the further statements and attempts of a command. On a new connection,
+// they would run without the session's locks, or use the table that a temporary one has hidden.
+func (b *Backend) CheckStateKept() error {
+	if b.stateLost.Load() {
 		return errcode.New(errcode.SessionLost)
 	}
 	return nil

@@ -173,7 +173,7 @@ func (b *Backend) PullState(c *pool.Conn, p *plan.Plan) {
 	// The session would go on with wrong variables. A kill is no reason to end it, though.
 	if err := b.State.Pull(b.ctx, c, p.Effects); err != nil && b.Interrupted() == nil {
 		b.cfg.Log.Info("cannot read back session state", "server", c.Pool().Addr(), "error", err)
-		b.stateLost = true
+		b.stateLost.Store(true)
 	}
 }
 

@@ -156,6 +156,11 @@ func (b *Backend) connectWithin(
 	if err := checkSettings(sh, settings); err != nil {
 		return nil, err
 	}
+	if use == pool.Session {
+		if err := b.CheckStateKept(); err != nil {
+			return nil, err
+		}
+	}
 	err = b.awaitAccount(ctx, ep, as, func(id *pool.Identity) (err error) {
 		request := pool.Request{
 			Use: use, Identity: id, Class: b.Class, Settings: settings, Holder: &b.holder, BriefWait: briefWait,

@@ -166,7 +166,9 @@ func (b *Backend) ReleaseFailed(sh *discovery.Shard, c *pool.Conn, pl *plan.Plan
 	case err != nil:
 		c.Discard()
 		// The client's COMMIT would succeed without the writes of a transaction that was open.
-		b.stateLost = b.stateLost || !pl.KeepsTxn
+		if !pl.KeepsTxn {
+			b.stateLost.Store(true)
+		}
 	case inTxn:
 		b.Adopt(sh, c)
 	default:
@@ -185,7 +187,7 @@ func (b *Backend) askInTxn(c *pool.Conn) (bool, error) {
 func (b *Backend) loseTxnState(p *ShardSession) {
 	b.Drop(p)
 	b.Rollback()
-	b.stateLost = true
+	b.stateLost.Store(true)
 }
 
 // Adopt adds c to the session's transaction after a stored procedure has begun a transaction on it.

@@ -36,7 +36,7 @@ func (b *Backend) DropTemporaryTables() {
 			b.Drop(p)
 		}
 	}
-	b.stateLost = true
+	b.stateLost.Store(true)
 	b.Rollback()
 }
 

@@ -233,7 +233,7 @@ func (b *Backend) Reset() {
 	b.Rollback()
 	b.closeReservedConns()
 	b.Tx = Txn{Autocommit: true, Mode: txn.Atomic}
-	b.stateLost = false
+	b.stateLost.Store(false)
 }
 
 // Close rolls back and releases all connections. The backend cannot be used afterwards.
@@ -623,7 +623,9 @@ func (b *Backend) endsTransaction(number uint16) bool {
 // Drop removes a shard session and discards its connection.
 func (b *Backend) Drop(p *ShardSession) {
 	// Locks and temporary tables go with the connection; see CheckReservedConns.
-	b.stateLost = b.stateLost || p.reserved()
+	if p.reserved() {
+		b.stateLost.Store(true)
+	}
 	// Error paths can drop a shard session twice.
 	if i := slices.Index(b.Tx.shardSessions, p); i >= 0 {
 		b.Tx.shardSessions = slices.Delete(b.Tx.shardSessions, i, i+1)
@@ -672,7 +674,9 @@ func (b *Backend) releaseConns() {
 			_, err := p.Conn.Exec(b.ctx, "SET autocommit = 1")
 			p.autocommitOff = false
 			// Without autocommit, the client's next writes would silently stay uncommitted.
-			b.stateLost = b.stateLost || err != nil
+			if err != nil {
+				b.stateLost.Store(true)
+			}
 		}
 		if p.reserved() {
 			p.clearTxn()
@@ -718,7 +722,9 @@ func (b *Backend) rollbackMatching(match func(*ShardSession) bool) {
 			}
 			// Closing the connection makes the server roll back.
 			if err != nil {
-				b.stateLost = b.stateLost || p.reserved()
+				if p.reserved() {
+					b.stateLost.Store(true)
+				}
 				p.Conn.Discard()
 				p.redo.clear()
 				continue

@@ -64,6 +64,9 @@ func (s *Session) comQuery(payload, packet []byte) error {
 		if err := s.refreshAccount(); err != nil {
 			return err
 		}
+		if lost := s.back.CheckReservedConns(); lost != nil {
+			return errors.Join(s.flushErr(lost), errQuit)
+		}
 		// The read buffer is not reused until the whole response has been sent, so rest is valid.
 		sql = rest
 	}

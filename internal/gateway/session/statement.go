@@ -188,7 +188,7 @@ func startsAgain(err error) bool {
 // if that is an error. An error that startsAgain does not accept ends the session.
 func (s *Session) runStages(st *statement) error {
 	// Admit: fix the attempt's view of the cluster, and apply the query rules.
-	if err := s.admit(st); err != nil {
+	if err := cmp.Or(s.admit(st), s.back.CheckStateKept()); err != nil {
 		return s.fail(err)
 	}
 	q := &st.query

@@ -542,6 +542,16 @@ func (w *writer) updateRow(
 		}
 	}
 	isChanged = changed > 0
+	if isChanged && w.mayCountUnchanged() {
+		if isChanged, err = w.differs(r); err != nil {
+			return false, false, err
+		}
+		// The response would be the same if MariaDB had skipped the row as a duplicate.
+		maySkipSilently := w.mariaDB && w.ignores && !knowsMatched
+		if isChanged && maySkipSilently {
+			return false, false, refuse("IGNORE with CLIENT_FOUND_ROWS, if only the definer may update the table")
+		}
+	}
 	// MariaDB gives no warning for a duplicate key.
 	isSilentDuplicate := false
 	if w.mariaDB && w.ignores && !isChanged {
@@ -565,6 +575,12 @@ func (w *writer) updateRow(
 		return false, true, nil
 	}
 	return isChanged, true, w.fireAfter("UPDATE", r)
+}
+
+// mayCountUnchanged reports whether the response to an UPDATE can count a row as changed that it has
+// only found; see updatedRows.
+func (w *writer) mayCountUnchanged() bool {
+	return w.back.Class&pool.FoundRows != 0 && w.back.ActsAsDefiner()
 }
 
 // assignDefault runs the assignment column = DEFAULT.
@@ -617,7 +633,8 @@ func (w *writer) needAssigned(columns []int) {
 	for i, column := range columns {
 		// No server would see the first of two values for a column, which can fail too.
 		isAssignedTwice := slices.Contains(columns[:i], column)
-		isCompared := w.ignores && w.mariaDB || w.decidesUpdateTime()
+		findsDuplicates := w.ignores && w.mariaDB
+		isCompared := findsDuplicates || w.decidesUpdateTime() || w.mayCountUnchanged()
 		w.isNeeded[column] = w.isNeeded[column] || isCompared || isAssignedTwice
 	}
 }

@@ -294,6 +294,13 @@ func (r *Runner) run(step Step) Outcome {
 	for _, name := range r.hidden {
 		r.sentHidden[name] = true
 	}
+	// A procedure could otherwise go on for long on other shards, while another client has its
+	// lock.
+	if r.within == "" && r.back.HoldsNamedLock() {
+		if err := r.back.CheckReservedConns(); err != nil {
+			return Outcome{Err: err}
+		}
+	}
 	out := r.runMasked(step)
 	if out.OutlastsRollback {
 		r.lastingWrites++
