@@ -79,7 +79,7 @@ func DetachVSchema(text, from string, names map[string]string) (out string, note
 		switch v := doc.Vindexes[name]; {
 		case !foreign[name]:
 		case primary[name]:
-			// A query by that key would miss each row whose entry has changed since the restore point.
+			// A query by that key would miss each row whose entry has changed since.
 			return "", nil, fmt.Errorf("cannot copy database %s: its primary vindex %s would read the live table %s; "+
 				"restore single tables instead, or the whole cluster", from, name, v.Params["table"])
 		default:

@@ -148,7 +148,8 @@ func (b *fixture) codeEndsWithItsConnection(t *testing.T) {
 		}
 	}
 	admin := connect(t, b.servers[0].Addr, "")
-	ids := firstValue(t, admin, "SELECT GROUP_CONCAT(ID) FROM information_schema.PROCESSLIST WHERE USER LIKE '%sweeper%'")
+	ids := firstValue(t, admin,
+		"SELECT GROUP_CONCAT(ID) FROM information_schema.PROCESSLIST WHERE USER LIKE '%sweeper%'")
 	for id := range strings.SplitSeq(ids, ",") {
 		expectAll(t, admin, "KILL "+id)
 	}

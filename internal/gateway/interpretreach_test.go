@@ -35,6 +35,37 @@ func (b *fixture) codeFromOtherDatabases(t *testing.T) {
 	}
 }
 
+// sequenceOfOtherDatabase uses a sequence from a database with another home. The copy of the
+// sequence there would start at 1 again, so each use must continue the count or be refused.
+func (b *fixture) sequenceOfOtherDatabase(t *testing.T) {
+	if b.flavor == "mysql" {
+		t.Skip("MySQL has no sequences")
+	}
+	b.addDatabase(t, "issuer", "code", 0x90, `{"sharded": true}`)
+	b.addDatabase(t, "taker", "code", 0x10, `{"sharded": true}`)
+	issuer, taker := connect(t, b.addr, "issuer"), connect(t, b.addr, "taker")
+	expectAll(t, issuer, "CREATE SEQUENCE s NOCACHE", "SELECT NEXTVAL(s) => 1",
+		"CREATE TABLE own (id int DEFAULT NEXTVAL(s), v int)",
+		"CREATE TABLE spread (v int PRIMARY KEY) SHARD BY (v) SELECT id, v FROM own",
+		"1235 INSERT INTO spread (v) VALUES (1)")
+	expectAll(t, taker,
+		"CREATE PROCEDURE p() SET @id = NEXTVAL(issuer.s)", "CALL p()", "SELECT @id => 2",
+		"CREATE FUNCTION f() RETURNS int RETURN NEXT VALUE FOR issuer.s", "SELECT f() => 3",
+		"CREATE TABLE fired (id int)",
+		"CREATE TRIGGER numbers BEFORE INSERT ON fired FOR EACH ROW SET NEW.id = NEXTVAL(issuer.s)",
+		"INSERT INTO fired VALUES (0)", "SELECT id FROM fired => 4",
+		"CREATE VIEW v AS SELECT NEXTVAL(issuer.s) AS id", "1235 SELECT id FROM v",
+		"CREATE TABLE filled (id int DEFAULT NEXTVAL(issuer.s), v int)",
+		"1235 INSERT INTO filled (v) VALUES (1)", "INSERT INTO filled VALUES (0, 1)",
+		"1235 SELECT DEFAULT(id) FROM issuer.own JOIN fired USING (id)",
+		"1235 CREATE TEMPORARY TABLE brief LIKE issuer.own",
+		"1235 CREATE TEMPORARY TABLE brief SELECT * FROM issuer.own",
+		"1235 CREATE TEMPORARY TABLE brief SELECT NEXTVAL(issuer.s) AS id",
+		"1235 CREATE TEMPORARY TABLE brief (id int DEFAULT NEXTVAL(issuer.s))",
+		"CREATE PROCEDURE copies() CREATE TEMPORARY TABLE brief LIKE issuer.own", "1235 CALL copies()",
+		"SELECT NEXTVAL(issuer.s) => 5")
+}
+
 // eventSkipsNoTrigger has an event write a table with an inert trigger, through a procedure. A
 // selected shard gets the event as it is, so the server runs it.
 func (b *fixture) eventSkipsNoTrigger(t *testing.T) {

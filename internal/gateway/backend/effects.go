@@ -323,8 +323,10 @@ func (b *Backend) admitSequences(sh *discovery.Shard, e *props.Effects) error {
 		return nil
 	}
 	// The planner takes that for a column, and could choose the copy of the sequence on any shard.
-	if db := b.Route.Snapshot().VSchema.Database(e.OracleSequenceIn); db != nil && db.Sharded {
-		return errcode.New(errcode.Unsupported, "Oracle's syntax for a sequence", "write NEXTVAL(s) or LASTVAL(s)")
+	for _, name := range e.OracleSequencesIn {
+		if db := b.Route.Snapshot().VSchema.Database(name); db != nil && db.Sharded {
+			return errcode.New(errcode.Unsupported, "Oracle's syntax for a sequence", "write NEXTVAL(s) or LASTVAL(s)")
+		}
 	}
 	var own *ShardSession
 	if sh != nil {

@@ -577,8 +577,8 @@ func (w *writer) updateRow(
 	return isChanged, true, w.fireAfter("UPDATE", r)
 }
 
-// mayCountUnchanged reports whether the response to an UPDATE can count a row as changed that it has
-// only found; see updatedRows.
+// mayCountUnchanged reports whether the response to an UPDATE can count a row as changed that it
+// has only found; see updatedRows.
 func (w *writer) mayCountUnchanged() bool {
 	return w.back.Class&pool.FoundRows != 0 && w.back.ActsAsDefiner()
 }

@@ -1369,7 +1369,15 @@ CREATE PROCEDURE letters() BEGIN DECLARE k int DEFAULT 1; DECLARE v varchar(9) D
 @mariadb @refused CALL repeats_ticket()
 @mariadb SET sql_mode = ORACLE
 @mariadb @refused SELECT tickets.nextval
+@mariadb @refused SELECT code.tickets.nextval
 @mariadb SET sql_mode = DEFAULT
+@mariadb CREATE TABLE ticket_holder (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+@mariadb INSERT INTO ticket_holder VALUES (1), (4)
+@mariadb INSERT INTO ticketed (seen) SELECT id FROM ticket_holder ORDER BY id
+@mariadb INSERT INTO ticketed (seen) SELECT id FROM ticket_holder ORDER BY id DESC
+@mariadb INSERT INTO ticketed (seen) SELECT id FROM ticket_holder WHERE id = 4
+@mariadb INSERT INTO ticketed (seen) VALUES ((SELECT MAX(id) FROM ticket_holder)), (7)
+@mariadb INSERT INTO ticketed (seen) VALUES ((SELECT MIN(id) FROM ticket_holder)), (8)
 @mariadb CALL takes_ticket()
 @mariadb @refused SELECT LASTVAL(tickets)
 @mariadb @refused SET @ticket = PREVIOUS VALUE FOR code.tickets

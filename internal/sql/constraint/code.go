@@ -362,9 +362,9 @@ func (x *code) elsewhere(what string) *Fault {
 	return f
 }
 
-// checkForeignTables records a fault if code of a spread database names a table of another
-// database. The fault is the same whether or not that table exists, because the author of the code
-// may have no right to know.
+// checkForeignTables records a fault if code of a spread database names a table or sequence of
+// another database. The fault is the same whether or not that table exists, because the author of
+// the code may have no right to know.
 func (x *code) checkForeignTables(stmt parse.Statement) {
 	check := func(name parse.TableName) {
 		if listsForeignKeys(name) {
@@ -390,6 +390,10 @@ func (x *code) checkForeignTables(stmt parse.Statement) {
 			check(n.Table)
 		case *parse.InsertStmt:
 			check(n.Table)
+		case *parse.FuncCall:
+			if sequence, ok := props.SequenceOf(n, x.mode); ok {
+				check(sequence)
+			}
 		}
 		return true
 	})

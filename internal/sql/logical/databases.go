@@ -1,7 +1,6 @@
 package logical
 
 import (
-	"bytes"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
@@ -51,20 +50,6 @@ func isOnOneShard(s *semantics.Source) bool {
 	return s.Kind == semantics.Unsharded || s.Kind == semantics.Pinned
 }
 
-// ShareShard reports whether the keyspace ID x of database a and y of b are on the same shard. For
-// different IDs, that holds only until the next reshard. Like a move of a database, a reshard
-// replaces the vschema.Cluster, and thereby all plans.
-func ShareShard(a *vschema.Database, x []byte, b *vschema.Database, y []byte) bool {
-	if a.Keyspace != b.Keyspace {
-		return false
-	}
-	if bytes.Equal(x, y) {
-		return true
-	}
-	i, j := vschema.Locate(a.Shards, x), vschema.Locate(b.Shards, y)
-	return i >= 0 && j >= 0 && a.Shards[i].Name == b.Shards[j].Name
-}
-
 // Through returns a target with db as its default database, for those of t's shards that can run
 // the query. It returns nil if the query needs a shard that lacks db, or if t is nil.
 func (t *Target) Through(db *vschema.Database) *Target {
@@ -87,7 +72,7 @@ func (t *Target) Through(db *vschema.Database) *Target {
 		moved := *t
 		moved.Database = db
 		return &moved
-	case id == nil && t.Any, id != nil && ShareShard(t.Database, id, db, db.Home):
+	case id == nil && t.Any, id != nil && vschema.ShareShard(t.Database, id, db, db.Home):
 		return &Target{Database: db, Any: true}
 	}
 	return nil

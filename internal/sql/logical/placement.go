@@ -118,7 +118,7 @@ func (t *Tree) shardOfRows(sources []*semantics.Source, databases []*vschema.Dat
 			if len(databases) == 1 || s.Kind != semantics.Pinned {
 				return slices.Equal(s.Table.Pinned, id)
 			}
-			return ShareShard(database, id, s.Table.Database, s.Table.Pinned)
+			return vschema.ShareShard(database, id, s.Table.Database, s.Table.Pinned)
 		}
 		if all(rest, isWithFirst) {
 			return &Target{Database: database, Pinned: id}

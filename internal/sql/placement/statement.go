@@ -11,7 +11,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
-	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -72,7 +71,7 @@ func (p *planner) isOnOtherServers(source, target string) bool {
 	if from == nil || to == nil || from.Sharded {
 		return false
 	}
-	return to.Sharded || !logical.ShareShard(to, to.Home, from, from.Home)
+	return to.Sharded || !vschema.ShareShard(to, to.Home, from, from.Home)
 }
 
 func (p *planner) create() error {

@@ -121,6 +121,15 @@ func (e Env) Props() props.Env {
 			}
 			return ""
 		},
+		IsAtHomeOf: func(database, table, other string) bool {
+			db, otherDB := vschemas.Database(database), vschemas.Database(other)
+			if db == nil || otherDB == nil { // the server reports the unknown name
+				return true
+			}
+			t := db.Resolve(table)
+			isOnOneShard := t != nil && t.Placement() == vschema.Unsharded
+			return isOnOneShard && vschema.ShareShard(db, t.KeyspaceID(), otherDB, otherDB.Home)
+		},
 	}
 }
 

@@ -79,7 +79,7 @@ func isWherever(db, other *vschema.Database) bool {
 		return true
 	}
 	hasOneShard := !other.Sharded || len(other.Shards) == 1
-	return hasOneShard && logical.ShareShard(db, db.Home, other, other.Home)
+	return hasOneShard && vschema.ShareShard(db, db.Home, other, other.Home)
 }
 
 // leaveDroppedDatabase handles a session whose database has been dropped. As on a server, only the

@@ -58,7 +58,8 @@ func (a *analysis) checkDefaults() (err error) {
 		x, isDefault := n.(*parse.Default)
 		isInexact := func(s *semantics.Source) bool {
 			column := s.Def.Column(x.Column.Name)
-			return column != nil && column.DefaultMayBeInexact()
+			// The server that has the copy may have another copy of a sequence, too.
+			return column != nil && (column.DefaultMayBeInexact() || props.IsFilledFromSequence(column, a.b.env.Mode))
 		}
 		if isDefault && slices.ContainsFunc(a.Sources, isInexact) {
 			err = errcode.New(errcode.Unsupported, "DEFAULT("+x.Column.Name+") in this statement",

@@ -271,6 +271,32 @@ func (ins *insertPlanner) pinOfRows() (*pin, error) {
 	return cmp.Or(ins.pinOfCalls(ins.stmt), ins.pinOfDistantSequence()), nil
 }
 
+// stageWithSequence makes any staging of the rows happen on their table's own shard, if one of its
+// defaults uses a sequence. The staging table has that default too, and the copy of the sequence on
+// another shard would hand out the same values again. Only an unsharded table may use that default.
+func (ins *insertPlanner) stageWithSequence() error {
+	source, db := ins.op.Source, ins.op.Table.Database
+	def := ins.b.env.Catalog.Table(db.Name, ins.op.Table.Name)
+	if !props.DefaultUsesSequence(def, ins.b.env.Mode) || ins.op.Table.Placement() != vschema.Unsharded {
+		return nil
+	}
+	var home []byte
+	if db.Sharded {
+		home = ins.op.Table.Pinned
+	}
+	isElsewhere := source.Database != db.Name || source.Pinned != nil && !bytes.Equal(source.Pinned, home)
+	isTied := source.Session || source.Pinned != nil
+	if isElsewhere && isTied {
+		return errcode.New(errcode.Unsupported,
+			"this INSERT from another shard into "+ins.op.Table.String()+", whose default uses a sequence,",
+			"select the rows into a temporary table of its database first")
+	}
+	for gather := source; gather != nil; gather = gather.Preferred {
+		gather.Database, gather.Pinned = db.Name, home
+	}
+	return nil
+}
+
 // pinOfDistantSequence returns the one shard of a database whose sequence the rows use, if a shard
 // of their table lacks that database. Otherwise it returns nil.
 func (ins *insertPlanner) pinOfDistantSequence() (found *pin) {

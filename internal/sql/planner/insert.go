@@ -112,6 +112,9 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 			ins.op.Source.Pinned = stagingShard.id
 		}
 	}
+	if err := ins.stageWithSequence(); err != nil {
+		return nil, err
+	}
 	ins.op.ReadsTriggerVariable = ins.readsTriggerVariable()
 	evaluatesRowsTogether := ins.op.Select || len(ins.op.Rows) > 1 && ins.op.Source.Final != nil
 	if ins.op.ReadsTriggerVariable && evaluatesRowsTogether {

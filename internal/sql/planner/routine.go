@@ -179,11 +179,16 @@ func (b *builder) checkForeignCode(p *plan.Plan, stmt parse.Statement) error {
 }
 
 // isOutOfReach reports whether the code of a compact database uses a table with rows on another
-// shard. Package constraint judges the code of a spread database.
+// shard. Package constraint judges the code of a spread database, but misses the sequences in its
+// views and DDL. Both run at the home of their own database.
 func (b *builder) isOutOfReach(use props.TableUse) bool {
 	from, db := b.database(use.From), b.database(use.Database)
-	if from == nil || db == nil || from.Sharded {
+	if from == nil || db == nil {
 		return false
+	}
+	if from.Sharded {
+		def := b.env.Catalog.Table(use.Database, use.Name)
+		return def != nil && def.Sequence && !vschema.ShareShard(from, from.Home, db, db.Home)
 	}
 	t := cmp.Or(db.Resolve(use.Name), &vschema.Table{Database: db, Name: use.Name})
 	if t.Placement() != vschema.Unsharded {

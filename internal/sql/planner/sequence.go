@@ -81,10 +81,8 @@ func sequenceName(call *parse.FuncCall) (_ parse.TableName, ok bool) {
 // objectQualifier returns the qualifier, or "", of the stored function or the server's sequence
 // that a call uses. usesObject is false for any other call.
 func objectQualifier(call *parse.FuncCall, mode parse.Mode) (qualifier string, usesObject bool) {
-	if props.UsesSequence(call, mode) && len(call.Args) > 0 {
-		if name, ok := call.Args[0].(*parse.ColumnRef); ok { // shop.ids is parsed like a column
-			return name.Table.Name.Name, true
-		}
+	if sequence, ok := props.SequenceOf(call, mode); ok {
+		return sequence.Schema.Name, true
 	}
 	return call.Schema.Name, props.IsStored(call, mode)
 }

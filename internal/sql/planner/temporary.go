@@ -12,7 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
-	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -106,7 +105,7 @@ func (b *builder) checkRenamedTemporary(x *parse.DDLStmt, db *vschema.Database) 
 				"use a separate statement for the temporary tables")
 		}
 		// The table would stay on a connection that statements with its new name do not use.
-		if !logical.ShareShard(db, db.Home, other, other.Home) {
+		if !vschema.ShareShard(db, db.Home, other, other.Home) {
 			return errcode.New(errcode.Unsupported, "moving a temporary table to a database with another home",
 				"copy it with CREATE TEMPORARY TABLE ... SELECT")
 		}
@@ -193,7 +192,7 @@ func (b *builder) checkLikeTemporary(x *parse.DDLStmt, db *vschema.Database) err
 	copiesTemporary := b.namesTemporary(x.Like) || slices.ContainsFunc(b.env.Temporary, func(t catalog.Temporary) bool {
 		return t.Database == source.Database && t.Name == source.Table
 	})
-	sharesHome := logical.ShareShard(db, db.Home, from, from.Home)
+	sharesHome := vschema.ShareShard(db, db.Home, from, from.Home)
 	runsOnAllShards := db.Sharded && !x.Temporary
 	homeHasSource := sharesHome || from.Sharded && from.Keyspace == db.Keyspace
 	const hint = "use CREATE TABLE ... SELECT, or the text of SHOW CREATE TABLE"

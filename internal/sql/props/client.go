@@ -122,12 +122,14 @@ func (f *finder) checkView(db *catalog.Database, query parse.Cursor) {
 	}
 }
 
-// checkDefault examines the default of a column in db, which a write may use.
-func (f *finder) checkDefault(db *catalog.Database, c *catalog.Column) {
-	if name := f.misledValue(db, tokensOf(c.Default, "", f.mode)); name != "" {
+// checkDefault examines the default of a column of t in db, which a write may use.
+func (f *finder) checkDefault(db *catalog.Database, t *catalog.Table, c *catalog.Column) {
+	expression := tokensOf(c.Default, "", f.mode)
+	if name := f.misledValue(db, expression); name != "" {
 		f.needGateway(name+" as the default of a column",
 			"give the column a value, or replace the default with a BEFORE INSERT trigger")
 	}
+	f.checkSequenceDefault(db, t, expression)
 }
 
 // checkGenerated examines the expression of a generated column in db, which any statement may read.
@@ -139,7 +141,8 @@ func (f *finder) checkGenerated(db *catalog.Database, c *catalog.Column) {
 
 // checkDefinition examines DDL whose defaults the catalog cannot guard. A new column fills the
 // existing rows at once, and the catalog has no temporary tables.
-func (f *finder) checkDefinition(x *parse.DDLStmt, src []byte) {
+func (f *finder) checkDefinition(x *parse.DDLStmt, s Statement) {
+	f.checkSequencesInDDL(x, s)
 	if x.Object != "TABLE" || x.Verb != "ALTER" && !x.Temporary {
 		return
 	}
@@ -147,7 +150,7 @@ func (f *finder) checkDefinition(x *parse.DDLStmt, src []byte) {
 	if x.Query != nil {
 		definition.End = x.Query.Range().Start
 	}
-	if name := clientValue(parse.Lexemes(definition.Text(src), f.mode)); name != "" {
+	if name := clientValue(parse.Lexemes(definition.Text(s.Src), f.mode)); name != "" {
 		f.needGateway(name+" in a changed or temporary table", "set the column in a BEFORE INSERT trigger")
 	}
 }
@@ -191,7 +194,7 @@ func (f *finder) checkUsedDefaults(s Statement) {
 		db, t := f.env.table(name)
 		for i := 0; t != nil && i < len(t.Columns); i++ {
 			if c := &t.Columns[i]; c.DefaultIsExpr && mayUseDefault(s.Tree, t, c) {
-				f.checkDefault(db, c)
+				f.checkDefault(db, t, c)
 			}
 		}
 	}

@@ -41,8 +41,8 @@ type Effects struct {
 	// Advanced has the sequences of MariaDB on which NEXTVAL may be called, as DATABASE.NAME in
 	// lower case. LastValues has those whose LASTVAL may be from an earlier statement.
 	Advanced, LastValues []string
-	// OracleSequenceIn is a database whose sequence is used as in s.nextval, or "".
-	OracleSequenceIn string
+	// OracleSequencesIn has the databases whose sequences are used as in s.nextval.
+	OracleSequencesIn []string
 	// DDL has the kinds of DDL in stored code and in its strings, such as "DROP TABLE". It has
 	// "dynamic SQL" if the code executes a text whose kind it does not show.
 	DDL []string
@@ -72,7 +72,7 @@ func (e Env) findCode(s Statement, uses Uses) *finder {
 	f := &finder{mode: e.Mode, env: e}
 	// A definition does not run its body. Only CREATE TABLE ... SELECT runs a query.
 	if x, ok := s.Tree.(*parse.DDLStmt); ok {
-		f.checkDefinition(x, s.Src)
+		f.checkDefinition(x, s)
 		if x.Object != "TABLE" || x.Query == nil {
 			return f
 		}
@@ -81,6 +81,10 @@ func (e Env) findCode(s Statement, uses Uses) *finder {
 	for _, name := range s.Tables {
 		db, t := e.table(name)
 		f.addTable(db, t, mayWrite)
+		// A query can evaluate it too, with DEFAULT(column).
+		if !mayWrite && DefaultUsesSequence(t, e.Mode) && NamesDefault(s.Tree) {
+			f.addDefaults(db, t)
+		}
 	}
 	if mayWrite || s.Tree != nil && NamesDefault(s.Tree) {
 		f.checkUsedDefaults(s)

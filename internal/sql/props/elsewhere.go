@@ -64,6 +64,10 @@ func (f *finder) addName(db *catalog.Database, code parse.Cursor, i int, write b
 	}
 	// Any name may be a table. A column of the same name only adds unused effects.
 	f.addTable(db, db.Table(name), write)
+	// A temporary table can copy a default, which any later statement of the session then uses.
+	if t := db.Table(name); DefaultUsesSequence(t, f.mode) && precededInStatement(code, i, "TEMPORARY") {
+		f.addDefaults(db, t)
+	}
 	if code.At(i+1).Word == "(" {
 		f.addRoutine(db, db.Function(name))
 	}

@@ -84,6 +84,9 @@ type Env struct {
 	BoundToShard bool // the session selected one shard, so Statement.Tables is empty
 	// KeyspaceOf, which may be nil, returns the keyspace of a database, or "".
 	KeyspaceOf func(database string) string
+	// IsAtHomeOf, which may be nil, reports whether all rows of a table are on the home shard of
+	// the database other.
+	IsAtHomeOf func(database, table, other string) bool
 }
 
 // Class is a category of statements that a session handles in the same way.

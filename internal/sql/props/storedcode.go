@@ -154,20 +154,28 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 		f.views--
 		return
 	}
+	f.addDefaults(db, t)
+	// The kind of write is not known here, so every trigger counts.
+	for _, trigger := range t.Triggers {
+		f.addBody(db, trigger.Body, trigger.SQLMode, nil)
+	}
+}
+
+// addDefaults adds the expressions in the defaults of a table.
+func (f *finder) addDefaults(db *catalog.Database, t *catalog.Table) {
 	for i := range t.Columns {
 		if c := &t.Columns[i]; c.DefaultIsExpr {
 			expression := tokensOf(c.Default, "", f.mode)
+			foreignTables := f.foreign.Tables
 			f.scan(db, expression, false, true)
 			f.noteDatabaseCall(expression)
 			// Only the client's statement has a tree that shows which defaults it uses.
 			if f.depth+f.views > 0 {
-				f.checkDefault(db, c)
+				f.checkDefault(db, t, c)
+			} else {
+				f.foreign.Tables = foreignTables // checkUsedDefaults judges the sequences
 			}
 		}
-	}
-	// The kind of write is not known here, so every trigger counts.
-	for _, trigger := range t.Triggers {
-		f.addBody(db, trigger.Body, trigger.SQLMode, nil)
 	}
 }
 
@@ -289,7 +297,7 @@ func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored boo
 	}
 	e := &f.effects
 	inTargets := false // in an INTO list, or in arguments that may be OUT parameters
-	sequences := newSequenceScan(e, db, stored)
+	sequences := f.newSequenceScan(db, stored)
 	for i, x := range code {
 		previous, next := code.At(i-1).Word, code.At(i+1).Word
 		if f.mode.MariaDB {

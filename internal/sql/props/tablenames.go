@@ -14,9 +14,9 @@ type nesting struct {
 	hasOperandFrom bool
 }
 
-// qualifiedObjects returns the sorted positions of the names of tables, views and routines that
-// code qualifies with a database. The database is two positions earlier. Stored code has no syntax
-// tree, so the preceding keywords tell db.t from the column t.c.
+// qualifiedObjects returns the sorted positions of the names of tables, views, sequences and
+// routines that code qualifies with a database. The database is two positions earlier. Stored code
+// has no syntax tree, so the preceding keywords tell db.t from the column t.c.
 func qualifiedObjects(code parse.Cursor) (positions []int) {
 	open := []nesting{{}}
 	expectsTable := false
@@ -24,7 +24,7 @@ func qualifiedObjects(code parse.Cursor) (positions []int) {
 		previous, next := code.At(i-1).Word, code.At(i+1).Word
 		if isQualifier := x.Name != "" && next == "."; isQualifier && code.At(i+2).Name != "" {
 			isCall := previous == "CALL" || code.At(i+3).Word == "("
-			if expectsTable || isCall {
+			if expectsTable || isCall || startsOtherTable(code, i) {
 				positions = append(positions, i+2)
 			}
 		}
@@ -44,6 +44,20 @@ func qualifiedObjects(code parse.Cursor) (positions []int) {
 		}
 	}
 	return positions
+}
+
+// startsOtherTable reports whether the qualified name at i is that of a sequence, or of the table
+// that CREATE TABLE ... LIKE copies.
+func startsOtherTable(code parse.Cursor, i int) bool {
+	switch code.At(i - 1).Word {
+	case "(":
+		return slices.Contains([]string{"NEXTVAL", "LASTVAL", "SETVAL"}, code.At(i-2).Word)
+	case "FOR":
+		return code.At(i-2).Word == "VALUE"
+	case "LIKE":
+		return precededInStatement(code, i, "CREATE") && !precededInStatement(code, i, "SELECT")
+	}
+	return false
 }
 
 // advance reads the token at i, and reports whether a table follows it. expectsTable is the result

@@ -62,6 +62,20 @@ func (t *Table) Placement() Placement {
 // AtHome reports whether all rows of t are on the home shard of its database, and only there.
 func (t *Table) AtHome() bool { return bytes.Equal(t.KeyspaceID(), t.Database.Home) }
 
+// ShareShard reports whether the keyspace ID x of database a and y of b are on the same shard. For
+// different IDs, that holds only until the next reshard. Like a move of a database, a reshard
+// replaces the Cluster, and thereby all plans.
+func ShareShard(a *Database, x []byte, b *Database, y []byte) bool {
+	if a.Keyspace != b.Keyspace {
+		return false
+	}
+	if bytes.Equal(x, y) {
+		return true
+	}
+	i, j := Locate(a.Shards, x), Locate(b.Shards, y)
+	return i >= 0 && j >= 0 && a.Shards[i].Name == b.Shards[j].Name
+}
+
 // AllAtHome reports whether Table.AtHome is true for every table that db has or may get without a
 // change to its vschema. The home shard can then run any statement that stays within db.
 func (db *Database) AllAtHome() bool {
