@@ -270,7 +270,7 @@ func (b *Backend) DescribingStatement(snap *discovery.Snapshot, p *plan.Plan) *S
 	return r
 }
 
-func (f *finisher) Describe(ctx context.Context, sql []byte) ([]gather.Column, error) {
+func (f *finisher) Define(ctx context.Context, sql []byte) ([]gather.Column, error) {
 	if err := f.enter(ctx); err != nil {
 		return nil, err
 	}
@@ -278,7 +278,7 @@ func (f *finisher) Describe(ctx context.Context, sql []byte) ([]gather.Column, e
 	if err := f.r.b.pushState(f.conn, f.r.described, f.sender()); err != nil {
 		return nil, err
 	}
-	return f.space.Describe(ctx, sql)
+	return f.space.Define(ctx, sql)
 }
 
 // sender returns what hides the values of user variables from the connection's user, or nil.

@@ -3,10 +3,14 @@ package exec
 import (
 	"context"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // Describe returns the result columns of a Gather whose statement may contain placeholders. It
@@ -28,7 +32,7 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) ([
 	if err != nil {
 		return nil, err
 	}
-	columns, err := g.finisher.Describe(ctx, g.Fill(op.Final))
+	columns, err := g.finisher.Define(ctx, g.Fill(op.Final))
 	if err := g.Close(err); err != nil {
 		return nil, err
 	}
@@ -40,14 +44,17 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) ([
 			nullability = " NULL"
 		}
 		definitions[i] = plan.ColumnDefinition{Name: column.Name, SQL: column.Definition() + nullability}
-		// A server gives a copied column the default of its original, which Describe does not
-		// report.
+		// A server gives a copied column the default of its original. The described table has only
+		// that of the gathered copy, so the catalog is preferred.
 		origin := g.originOf(i, len(columns))
 		original := s.Catalog().Table(origin.Database, origin.OrgTable).Column(origin.OrgName)
 		switch {
-		case original == nil && column.ZeroDefault != "":
-			definitions[i].SQL += " DEFAULT " + column.ZeroDefault
-		case original == nil:
+		case original == nil: // it is an expression, or belongs to a temporary table
+			clause, err := shownDefault(&column.Shown)
+			if err != nil {
+				return nil, err
+			}
+			definitions[i].SQL += clause
 		case original.AutoIncrement: // the copy generates no values
 			definitions[i].SQL += " DEFAULT 0"
 		case original.Default == "":
@@ -67,6 +74,21 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) ([
 		}
 	}
 	return definitions, nil
+}
+
+// shownDefault returns the DEFAULT clause that SHOW CREATE TABLE has given a column, or "". It
+// fails if that text may not mean the same in the new table.
+func shownDefault(c *catalog.Column) (string, error) {
+	if c.Default == "" {
+		return "", nil
+	}
+	// A server copies the default of a FLOAT as text too. MySQL gives an expression an empty one.
+	isExact := !c.DefaultMayBeInexact() || c.Kind == value.KindFloat || c.Default == "''"
+	if !isExact || props.IsFilledFromSequence(c, parse.Mode{MariaDB: true}) {
+		return "", errcode.New(errcode.Unsupported, "copying the default of column "+c.Name+" in this statement",
+			"create the table first, and fill it with INSERT ... SELECT")
+	}
+	return " DEFAULT " + c.DefaultSQL(), nil
 }
 
 // createEmpty creates table i without reading its rows.

@@ -34,9 +34,9 @@ type Finisher interface {
 	// Final runs the client's query. rename is applied to its warnings. If found is not nil,
 	// closing the rows stores FOUND_ROWS() in it.
 	Final(ctx context.Context, sql []byte, rename func(string) string, found *uint64) (Rows, error)
-	// Describe returns the columns that CREATE TABLE would derive from the client's query, which
+	// Define returns the columns that CREATE TABLE would derive from the client's query, which
 	// must have LIMIT 0.
-	Describe(ctx context.Context, sql []byte) ([]gather.Column, error)
+	Define(ctx context.Context, sql []byte) ([]gather.Column, error)
 	// Close drops the tables and releases the connection. It returns the error to report for err.
 	Close(err error) error
 }

@@ -70,8 +70,8 @@ func (f *finisher) Workspace() *gather.Workspace { return f.space }
 func (f *finisher) Quota() *gather.Quota         { return f.quota }
 func (f *finisher) StartSpan(string) traces.Span { return traces.Span{} }
 
-func (f *finisher) Describe(ctx context.Context, sql []byte) ([]gather.Column, error) {
-	return f.space.Describe(ctx, sql)
+func (f *finisher) Define(ctx context.Context, sql []byte) ([]gather.Column, error) {
+	return f.space.Define(ctx, sql)
 }
 
 func (f *finisher) Final(ctx context.Context, sql []byte, _ func(string) string, _ *uint64) (exec.Rows, error) {

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // describeTable is the temporary table that Describe creates. Users have privileges on that name.
@@ -59,7 +60,14 @@ func DescribeUnlocked(ctx context.Context, c *client.Conn, settings string, quer
 // Result metadata lacks collations and ENUM members, so Describe creates a temporary table from
 // the query and reads its definition. It leaves the connection's settings unchanged. proxy may be
 // nil.
-func Describe(ctx context.Context, c *client.Conn, proxy Proxy, query []byte) (columns []Column, err error) {
+func Describe(ctx context.Context, c *client.Conn, proxy Proxy, query []byte) ([]Column, error) {
+	return describe(ctx, c, proxy, query, false)
+}
+
+// describe is Describe. If readsDefaults is true, it also sets Column.Shown.
+func describe(
+	ctx context.Context, c *client.Conn, proxy Proxy, query []byte, readsDefaults bool,
+) (columns []Column, err error) {
 	// IGNORE keeps strict mode from turning the query's warnings into errors.
 	create := "CREATE TEMPORARY TABLE " + describeTable + " (" + rowDefinition + ") ENGINE=InnoDB IGNORE AS "
 	if _, err := queryAll(ctx, c, proxy, create+string(query), true); err != nil {
@@ -86,7 +94,7 @@ func Describe(ctx context.Context, c *client.Conn, proxy Proxy, query []byte) (c
 	if err != nil {
 		return nil, err
 	}
-	const fieldName, fieldType, fieldCollation, fieldNull, fieldDefault = 0, 1, 2, 3, 5
+	const fieldName, fieldType, fieldCollation, fieldNull = 0, 1, 2, 3
 	for _, row := range rows {
 		if len(row) <= fieldNull || row[fieldName].String() == rowColumn {
 			continue
@@ -96,16 +104,17 @@ func Describe(ctx context.Context, c *client.Conn, proxy Proxy, query []byte) (c
 			Type:     catalog.ReportedType(row[fieldType].String(), row[fieldCollation].String()),
 			Nullable: row[fieldNull].String() == "YES",
 		}
-		hasDefault := len(row) > fieldDefault && !row[fieldDefault].IsNull()
-		if hasDefault && strings.Trim(row[fieldDefault].String(), "0.") == "" {
-			column.ZeroDefault = value.String(row[fieldDefault].String())
-		}
 		if hasLossyMembers(&column.Type) {
 			if err := readMembers(ctx, c, &column); err != nil {
 				return nil, err
 			}
 		}
 		columns = append(columns, column)
+	}
+	if readsDefaults {
+		if err := readDefaults(ctx, c, columns); err != nil {
+			return nil, err
+		}
 	}
 	// MariaDB's JSON is a string, so without strings the round trip is not needed.
 	hasText := slices.ContainsFunc(columns, func(column Column) bool { return column.Kind == value.KindString })
@@ -168,6 +177,36 @@ func markJSON(ctx context.Context, c *client.Conn, columns []Column) error {
 	return nil
 }
 
+// readDefaults sets Column.Shown. MariaDB's SHOW COLUMNS does not tell a string from an expression.
+func readDefaults(ctx context.Context, c *client.Conn, columns []Column) error {
+	_, rows, err := c.QueryAll(ctx, "SHOW CREATE TABLE "+describeTable)
+	if err != nil {
+		return err
+	}
+	if len(rows) != 1 || len(rows[0]) < 2 {
+		return wire.ErrMalformed
+	}
+	mode := parse.Mode{MariaDB: c.IsMariaDB()}
+	stmt, err := parse.Parse(rows[0][1], mode)
+	create, ok := stmt.(*parse.DDLStmt)
+	if err != nil || !ok || create.Table == nil {
+		return cmp.Or(err, wire.ErrMalformed)
+	}
+	src := parse.NewSource(rows[0][1], mode)
+	for _, element := range create.Table.Elements {
+		def, isColumn := element.(*parse.ColumnDef)
+		at := slices.IndexFunc(columns, func(c Column) bool { return isColumn && c.Name == def.Name.Name })
+		if at < 0 {
+			continue
+		}
+		shown := catalog.Column{Name: def.Name.Name, Type: columns[at].Type}
+		shown.SetDefault(src, def.Default)
+		shown.Default = catalog.ReportedExpression(shown.Default) // it goes into DDL for other servers
+		columns[at].Shown = shown
+	}
+	return nil
+}
+
 // readMembers rewrites an ENUM or SET type with the bytes of its members.
 func readMembers(ctx context.Context, c *client.Conn, column *Column) error {
 	// No statement shows the members without loss. But a member can be stored by its number and
@@ -212,4 +251,12 @@ func (w *Workspace) Describe(ctx context.Context, query []byte) ([]Column, error
 		return nil, err
 	}
 	return Describe(ctx, w.conn, w.Proxy, query)
+}
+
+// Define is like Describe, but also sets Column.Shown, which takes one more round trip.
+func (w *Workspace) Define(ctx context.Context, query []byte) ([]Column, error) {
+	if err := w.enter(ctx); err != nil {
+		return nil, err
+	}
+	return describe(ctx, w.conn, w.Proxy, query, true)
 }

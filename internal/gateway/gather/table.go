@@ -19,9 +19,9 @@ type Column struct {
 	Generated     string // expression of a generated column, which is always nullable
 	Invisible     bool
 	AutoIncrement bool
-	// ZeroDefault is the literal '' or '0' if Describe has found that default, which MySQL gives a
-	// NOT NULL column that it derives from an expression. It is not part of Definition.
-	ZeroDefault string
+	// Shown is what SHOW CREATE TABLE says about the column. Only Workspace.Define sets it, and it
+	// is not part of Definition.
+	Shown catalog.Column
 	// JSONText marks a string that MariaDB's JSON functions embed without quoting it.
 	JSONText bool
 	// KeepType forbids widening the column to TEXT or BLOB to make the row fit.

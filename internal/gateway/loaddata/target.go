@@ -68,10 +68,11 @@ func assigned(set []parse.Assignment, column string) bool {
 }
 
 // missingValue returns what a server stores for a row with too few fields. That is not the default,
-// but NULL if the default is NULL, and otherwise the type's zero value.
+// but NULL if the column allows that and has no constant default, and otherwise the type's zero
+// value.
 func missingValue(c *catalog.Column) string {
 	switch {
-	case c.Nullable && c.Default == "":
+	case c.Nullable && (c.Default == "" || c.DefaultIsExpr):
 		return "NULL"
 	case c.Base == "timestamp" && !c.Nullable:
 		return "NOW(6)"

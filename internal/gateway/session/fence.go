@@ -144,7 +144,7 @@ func checkNamedDatabases(t *text, env plan.Env, user string, sees func(database 
 	if !hasCode || sees == nil {
 		return nil
 	}
-	for _, name := range props.NamedDatabases(parse.Lexemes(t.sql, env.Mode)) {
+	for _, name := range props.NamedDatabases(parse.Lexemes(t.sql, env.Mode), env.Mode) {
 		own := env.Catalog.Database(env.Database)
 		isOwn := own != nil && name == own.DBName
 		// Only the wrapper of an inert event gets here with the sidecar; see parseSource.

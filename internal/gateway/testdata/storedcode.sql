@@ -1395,3 +1395,18 @@ CREATE PROCEDURE letters() BEGIN DECLARE k int DEFAULT 1; DECLARE v varchar(9) D
 CREATE TABLE divided (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
 INSERT INTO divided VALUES (1), (4)
 @refused CREATE TEMPORARY TABLE divided (q double) SELECT id / 3 AS q FROM divided
+
+@section defaults of copied columns
+CREATE TABLE preset (id int AUTO_INCREMENT PRIMARY KEY, n int DEFAULT 7, s varchar(9) DEFAULT 'it''s')
+  /*!999999 SHARD BY (id) */
+INSERT INTO preset (id) VALUES (1), (4)
+CREATE TEMPORARY TABLE preset_brief (a int DEFAULT 9, b varchar(9) DEFAULT '(a + 1)', c int DEFAULT (a + 1), d int)
+CREATE TABLE preset_copy SELECT * FROM preset_brief
+INSERT INTO preset_copy (d) VALUES (1)
+CREATE TABLE preset_joined SELECT * FROM preset_brief JOIN preset
+INSERT INTO preset_joined (d) VALUES (1)
+CREATE TEMPORARY TABLE preset_listed SELECT a, b, n, CONCAT('x', id) AS e FROM preset_brief JOIN preset
+INSERT INTO preset_listed (e) VALUES ('')
+SELECT * FROM preset_listed
+DROP TEMPORARY TABLE preset_brief, preset_listed
+@refused SELECT DEFAULT(k) FROM (SELECT n AS k, d FROM preset_joined) AS x JOIN preset ON preset.id = x.d

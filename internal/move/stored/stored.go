@@ -92,7 +92,7 @@ func MayUseOtherDatabases(objects []*Object, dbName string) bool {
 	isOther := func(name string) bool { return name != dbName && !strings.EqualFold(name, "information_schema") }
 	return slices.ContainsFunc(objects, func(o *Object) bool {
 		code := lexemes(o)
-		return code.Has("EXECUTE") || slices.ContainsFunc(props.NamedDatabases(code), isOther)
+		return code.Has("EXECUTE") || slices.ContainsFunc(props.NamedDatabases(code, modeOf(o)), isOther)
 	})
 }
 

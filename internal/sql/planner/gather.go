@@ -56,18 +56,27 @@ func (a *analysis) decompose() (*gatherer, error) {
 func (a *analysis) checkDefaults() (err error) {
 	a.Walk(a.Root.Node, func(_ *semantics.Unit, n parse.Node) bool {
 		x, isDefault := n.(*parse.Default)
-		isInexact := func(s *semantics.Source) bool {
-			column := s.Def.Column(x.Column.Name)
-			// The server that has the copy may have another copy of a sequence, too.
-			return column != nil && (column.DefaultMayBeInexact() || props.IsFilledFromSequence(column, a.b.env.Mode))
-		}
-		if isDefault && slices.ContainsFunc(a.Sources, isInexact) {
+		mayDiffer := func(s *semantics.Source) bool { return a.copyMayLackDefault(s, x.Column.Name) }
+		if isDefault && slices.ContainsFunc(a.Sources, mayDiffer) {
 			err = errcode.New(errcode.Unsupported, "DEFAULT("+x.Column.Name+") in this statement",
 				"write the value itself")
 		}
 		return err == nil
 	})
 	return err
+}
+
+// copyMayLackDefault reports whether s has a column of that name, whose default the final query may
+// not see. The parser drops the qualifier in DEFAULT(t.name), so the column of any source counts.
+func (a *analysis) copyMayLackDefault(s *semantics.Source, name string) bool {
+	// A route can compute a whole view or derived table, and its result has no defaults.
+	if s.Kind == semantics.Derived {
+		return s.Column(name) != nil
+	}
+	// The server that has the copy may have another copy of a sequence, too. One default can use
+	// that of another column.
+	column := s.Def.Column(name)
+	return column != nil && (column.DefaultMayBeInexact() || props.DefaultUsesSequence(s.Def, a.b.env.Mode))
 }
 
 // gather plans any query or DO. Routes copy the rows that it needs into temporary tables on one
@@ -399,8 +408,14 @@ func (g *gatherer) define(r *logical.Route, c *semantics.Column, n int) plan.Gat
 	// The final query may read the default with DEFAULT(column), which leaves its column
 	// unresolved.
 	mayBeRead := g.Unresolved[strings.ToLower(c.Name)]
-	if mayBeRead || c.Def.Invisible {
+	// CREATE TABLE ... SELECT derives its columns from the query without rows. If that has a star
+	// over a temporary table, nothing but these copies says which defaults the columns get.
+	mayBeCopied := g.Root.Open && g.limitsToZero()
+	if mayBeRead || mayBeCopied || c.Def.Invisible {
 		out.Default = c.Def.DefaultSQL()
+	}
+	if mayBeCopied && c.Def.AutoIncrement {
+		out.Default = "0"
 	}
 	// MariaDB requires an invisible column to have a default.
 	hasDefault := out.Nullable || out.Default != ""

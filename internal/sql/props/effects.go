@@ -86,6 +86,7 @@ func (e Env) findCode(s Statement, uses Uses) *finder {
 			f.addDefaults(db, t)
 		}
 	}
+	f.callsDefault = f.callsDefault || s.Tree != nil && callsDefault(s.Tree)
 	if mayWrite || s.Tree != nil && NamesDefault(s.Tree) {
 		f.checkUsedDefaults(s)
 	}

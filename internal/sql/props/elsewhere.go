@@ -94,7 +94,7 @@ func (f *finder) addQualified(own *catalog.Database, code parse.Cursor, write bo
 	if own == nil || f.env.KeyspaceOf == nil {
 		return
 	}
-	for _, i := range qualifiedObjects(code) {
+	for _, i := range qualifiedObjects(code, f.mode) {
 		qualifier := code[i-2].Name
 		if isCalled(own, qualifier) {
 			continue

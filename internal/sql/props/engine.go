@@ -110,7 +110,7 @@ func (e Env) nontransactionalIn(
 // with a database other than own, which may be nil. The code may only read them.
 func (e Env) nontransactionalElsewhere(own *catalog.Database, body, sqlMode string) (tables []string) {
 	code := tokensOf(body, sqlMode, e.Mode)
-	for _, i := range qualifiedObjects(code) {
+	for _, i := range qualifiedObjects(code, e.Mode) {
 		db, name := e.Catalog.Database(code[i-2].Name), code[i].Name
 		if db != own && IsNontransactional(db.Table(name)) {
 			tables = append(tables, name)

@@ -98,16 +98,46 @@ func (s *sequenceScan) qualified(name parse.Cursor) string {
 
 // Every shard of a spread database has a copy of its sequences, but only the one at the home
 // counts. A default on another shard would repeat the values that the home has handed out.
-const distantSequenceFix = "take the value with SET @id = NEXTVAL(s), and insert that"
+const (
+	distantSequence    = "a default from a sequence, in a table that is not on that sequence's shard,"
+	distantSequenceFix = "take the value with SET @id = NEXTVAL(s), and insert that"
+)
 
 // checkSequenceDefault examines the default of a column of t, a permanent table of db.
 func (f *finder) checkSequenceDefault(db *catalog.Database, t *catalog.Table, expression parse.Cursor) {
-	for _, other := range f.sequenceDatabases(db, expression) {
-		if f.env.IsAtHomeOf != nil && !f.env.IsAtHomeOf(db.Name, t.Name, other) {
-			f.needGateway("a default from a sequence, in a table that is not on that sequence's shard,",
-				distantSequenceFix)
-		}
+	if f.isApart(db, t, f.sequenceDatabases(db, expression)) {
+		f.needGateway(distantSequence, distantSequenceFix)
 	}
+}
+
+// isApart reports whether t has rows outside the home shard of any of the databases.
+func (f *finder) isApart(db *catalog.Database, t *catalog.Table, databases []string) bool {
+	return f.env.IsAtHomeOf != nil && slices.ContainsFunc(databases, func(other string) bool {
+		return !f.env.IsAtHomeOf(db.Name, t.Name, other)
+	})
+}
+
+// noteDistantSequence sets hasDistantSequence if that is true of t, which may be nil.
+func (f *finder) noteDistantSequence(db *catalog.Database, t *catalog.Table) {
+	if f.mode.MariaDB && f.isApart(db, t, f.sequenceDatabasesOfDefaults(db, t)) {
+		f.hasDistantSequence = true
+	}
+}
+
+// checkDefaultCalls follows the examination of all code. DEFAULT(column) can name its column by an
+// alias, and can be in another default, so any such call counts as a use of every default.
+func (f *finder) checkDefaultCalls() {
+	if f.callsDefault && f.hasDistantSequence {
+		f.needGateway(distantSequence, distantSequenceFix)
+	}
+}
+
+// callsDefault reports whether n contains DEFAULT(column).
+func callsDefault(n parse.Node) bool {
+	return contains(n, func(n parse.Node) bool {
+		x, ok := n.(*parse.Default)
+		return ok && x.Column.Name != ""
+	})
 }
 
 // checkSequencesInDDL examines the query of CREATE TABLE, and the defaults that a temporary table
@@ -125,14 +155,21 @@ func (f *finder) checkSequencesInDDL(x *parse.DDLStmt, s Statement) {
 		examined = x.Query.Range()
 	}
 	session := f.env.Catalog.Database(f.env.Database)
-	used := f.sequenceDatabases(session, parse.Lexemes(examined.Text(s.Src), f.mode))
+	code := parse.Lexemes(examined.Text(s.Src), f.mode)
+	used := f.sequenceDatabases(session, code)
+	own := cmp.Or(x.Tables[0].Schema.Name, f.env.Database)
+	if x.Verb == "ALTER" { // a new column with DEFAULT (DEFAULT(id)) fills the existing rows
+		f.noteDistantSequence(f.env.table(own + "." + x.Tables[0].Name.Name))
+		for i := range code {
+			f.callsDefault = f.callsDefault || code[i:].Starts("DEFAULT", "(")
+		}
+	}
 	if x.Temporary && x.Verb == "CREATE" { // LIKE and a query copy the defaults of their tables
 		like := cmp.Or(x.Like.Schema.Name, f.env.Database) + "." + x.Like.Name.Name
 		for _, name := range append([]string{like}, s.Tables...) {
 			used = append(used, f.sequenceDatabasesOfDefaults(f.env.table(name))...)
 		}
 	}
-	own := cmp.Or(x.Tables[0].Schema.Name, f.env.Database)
 	if slices.ContainsFunc(used, func(database string) bool { return database != own }) {
 		f.needGateway("a sequence of another database in this DDL", distantSequenceFix)
 	}

@@ -25,6 +25,9 @@ type finder struct {
 	// callsDatabase is true if a view, a default or a generated column has DATABASE(). Unlike a
 	// routine, it gets the default database of the statement.
 	callsDatabase bool
+	// callsDefault is true if any text may have DEFAULT(column). hasDistantSequence is true if any
+	// table has a default from a sequence of another shard.
+	callsDefault, hasDistantSequence bool
 	// databases has the names of those that the code belongs to, and "" if some has none.
 	databases []string
 
@@ -99,6 +102,7 @@ func (f *finder) result() *Effects {
 			f.addBody(f.literals[i].database, f.literals[i].text, "", nil)
 		}
 	}
+	f.checkDefaultCalls()
 	f.effects.MayShowFoundRows = f.mayShowFoundRows()
 	if f.effects.Locks {
 		f.effects.LockDatabases = f.databases
@@ -130,6 +134,7 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 	if t != nil && f.onTable != nil {
 		f.onTable(db, t, write)
 	}
+	f.noteDistantSequence(db, t)
 	// MySQL allows only deterministic functions in a generated column.
 	for i := 0; t != nil && f.mode.MariaDB && i < len(t.Columns); i++ {
 		if c := &t.Columns[i]; c.Generated != "" {
@@ -325,6 +330,8 @@ func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored boo
 			inTargets = true
 		case "INTO": // the list may start with a local variable, as in INTO x, @a
 			inTargets = inTargets || code.At(i+2).Word == ","
+		case "DEFAULT":
+			f.callsDefault = f.callsDefault || next == "("
 		case "EXTRACTVALUE", "UPDATEXML":
 			e.ReadsAll = true
 		case "LAST_INSERT_ID", "IDENTITY": // @@identity is a synonym of @@last_insert_id

@@ -17,14 +17,15 @@ type nesting struct {
 // qualifiedObjects returns the sorted positions of the names of tables, views, sequences and
 // routines that code qualifies with a database. The database is two positions earlier. Stored code
 // has no syntax tree, so the preceding keywords tell db.t from the column t.c.
-func qualifiedObjects(code parse.Cursor) (positions []int) {
+func qualifiedObjects(code parse.Cursor, mode parse.Mode) (positions []int) {
 	open := []nesting{{}}
 	expectsTable := false
 	for i, x := range code {
 		previous, next := code.At(i-1).Word, code.At(i+1).Word
 		if isQualifier := x.Name != "" && next == "."; isQualifier && code.At(i+2).Name != "" {
 			isCall := previous == "CALL" || code.At(i+3).Word == "("
-			if expectsTable || isCall || startsOtherTable(code, i) {
+			isOtherTable := mode.MariaDB && startsSequence(code, i) || startsCopiedTable(code, i)
+			if expectsTable || isCall || isOtherTable {
 				positions = append(positions, i+2)
 			}
 		}
@@ -46,18 +47,27 @@ func qualifiedObjects(code parse.Cursor) (positions []int) {
 	return positions
 }
 
-// startsOtherTable reports whether the qualified name at i is that of a sequence, or of the table
-// that CREATE TABLE ... LIKE copies.
-func startsOtherTable(code parse.Cursor, i int) bool {
-	switch code.At(i - 1).Word {
-	case "(":
+// startsSequence reports whether the qualified name at i is that of a sequence, if the code is for
+// MariaDB. On MySQL, nextval(NEW.name) calls a stored function.
+func startsSequence(code parse.Cursor, i int) bool {
+	isCall := code.At(i-1).Word == "(" && code.At(i-3).Word != "."
+	if isCall {
 		return slices.Contains([]string{"NEXTVAL", "LASTVAL", "SETVAL"}, code.At(i-2).Word)
-	case "FOR":
-		return code.At(i-2).Word == "VALUE"
-	case "LIKE":
-		return precededInStatement(code, i, "CREATE") && !precededInStatement(code, i, "SELECT")
 	}
-	return false
+	return code.At(i-2).Word == "VALUE" && code.At(i-1).Word == "FOR"
+}
+
+// startsCopiedTable reports whether the qualified name at i is that of the table which CREATE TABLE
+// ... LIKE copies, and not a column in a comparison.
+func startsCopiedTable(code parse.Cursor, i int) bool {
+	if code.At(i-1).Word != "LIKE" {
+		return false
+	}
+	created := i - 2 // the position of the new table's name
+	if code.At(created).Word == "(" {
+		created--
+	}
+	return follows(code, created, "TABLE") || follows(code, created, "EXISTS")
 }
 
 // advance reads the token at i, and reports whether a table follows it. expectsTable is the result
@@ -96,8 +106,8 @@ func (n *nesting) advance(code parse.Cursor, i int, expectsTable bool) bool {
 }
 
 // NamedDatabases returns the qualifiers of the tables, views and routines that code uses.
-func NamedDatabases(code parse.Cursor) (databases []string) {
-	for _, i := range qualifiedObjects(code) {
+func NamedDatabases(code parse.Cursor, mode parse.Mode) (databases []string) {
+	for _, i := range qualifiedObjects(code, mode) {
 		databases = append(databases, code[i-2].Name)
 	}
 	return databases
