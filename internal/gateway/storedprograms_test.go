@@ -306,9 +306,9 @@ func (p *programPair) step(t *testing.T, sessions [2]*client.Conn, line string) 
 		return programOutcome{refusal: messageOf(gotErr)}
 	}
 	want, wantErr := programResponse(t, sessions[0], line)
-	// After a failed write, MySQL's cached table can still mark a NOT NULL column as NULL. It would
-	// then reject valid rows, of any session.
-	if wantErr != nil && !p.schema.IsMariaDB {
+	// After a write that has failed or omitted a NOT NULL column, MySQL's cached table can still
+	// mark that column as NULL. It would then reject valid rows, of any session.
+	if !p.schema.IsMariaDB {
 		mustExec(t, p.admins[0], "FLUSH LOCAL TABLES "+strings.Join(p.schema.Tables, ", "))
 	}
 	// MariaDB's count for a CALL includes the rows of each call of a function, of which a server's

@@ -204,12 +204,17 @@ func (r *Runner) readRow(query *program.SQL, env environment, to []*catalog.Type
 	if err != nil {
 		return nil, err
 	}
-	defer func(outer bool) { r.isInStrictWrite = outer }(r.isInStrictWrite)
+	isInOuterWrite := r.isInStrictWrite
+	defer func() { r.isInStrictWrite = isInOuterWrite }()
 	isStrict := !r.mariaDB && !ignores && dialect.IsStrict()
 	r.isInStrictWrite = r.isInStrictWrite || isStrict
 	raised := len(r.raised)
 	rows, err := r.read(reading{sql: sql, targets: toTypes(to...), maxRows: 1, isDefault: env.isDefault})
-	if r.mayFollowRows(err) && !ignores { // a strict server stops at the warning before the error
+	// MySQL rejects a constant that is no valid time while it prepares an assignment. Strict mode
+	// applies only to the evaluation that follows.
+	failedToPrepare := errno.Is(err, errno.WrongValue) && !isInOuterWrite
+	// Otherwise, a strict server stops at the warning before the error.
+	if r.mayFollowRows(err) && !ignores && !failedToPrepare {
 		err = cmp.Or(r.strictError(r.raised[min(raised, len(r.raised)):]), err)
 	}
 	if err != nil {

@@ -318,6 +318,11 @@ SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW I
 UPDATE t SET k = 3 WHERE id = 1
 UPDATE IGNORE t SET k = 4 WHERE id = 1
 
+@section an invalid date in an assignment
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p(d DATETIME, s VARCHAR(10)) BEGIN DECLARE x INT DEFAULT (SELECT COUNT(*) FROM t); IF s IS NULL THEN SET x = d <> '2020-02-30'; ELSE SET x = d <> s; END IF; END
+CALL p(NOW(), NULL)
+CALL p(NOW(), '2020-02-30')
+
 @section a function beside a narrower character set
 SET sql_mode = ''; CREATE FUNCTION f() RETURNS VARCHAR(9) CHARACTER SET utf8mb4 READS SQL DATA RETURN (SELECT MAX(s) FROM u)
 SET sql_mode = ''; CREATE PROCEDURE p(x VARCHAR(3) CHARACTER SET latin1) SELECT x <=> f()

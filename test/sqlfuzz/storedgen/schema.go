@@ -97,6 +97,8 @@ type table struct {
 	columns []value
 	// required has the names of the NOT NULL columns without a default, except id.
 	required []string
+	// nullableWithDefault has the names of the columns that allow NULL and have another default.
+	nullableWithDefault []string
 }
 
 const keyColumns = 3
@@ -171,7 +173,6 @@ func NewSchema(r *rand.Rand, isMariaDB bool) *Schema {
 func (s *Schema) addTable(d dice, name, placement string) {
 	t := table{name: name, columns: []value{{"id", intType()}, {"k", intType()}, {"u", intType()}}}
 	parts := []string{"id INT PRIMARY KEY", "k INT NOT NULL DEFAULT 1", "u INT" + d.oneOf("", " UNIQUE")}
-	hasNullWithDefault := false
 	for i := range 3 {
 		c := value{fmt.Sprint("c", i), pick(d, s.types)}
 		attributes := " NULL"
@@ -180,7 +181,9 @@ func (s *Schema) addTable(d dice, name, placement string) {
 		}
 		isLong := c.sql == "BLOB" || c.sql == "JSON" || strings.HasPrefix(c.sql, "TEXT")
 		if !isLong && d.chance(50) {
-			hasNullWithDefault = hasNullWithDefault || attributes == " NULL"
+			if attributes == " NULL" {
+				t.nullableWithDefault = append(t.nullableWithDefault, c.name)
+			}
 			attributes += " DEFAULT " + pick(d, c.fit)
 		}
 		if attributes == " NOT NULL" {
@@ -189,7 +192,7 @@ func (s *Schema) addTable(d dice, name, placement string) {
 		t.columns, parts = append(t.columns, c), append(parts, c.name+" "+c.sql+attributes)
 	}
 	// MySQL sets the time when NULL replaces NULL in a column that has a default.
-	if d.chance(25) && (s.IsMariaDB || !hasNullWithDefault) {
+	if d.chance(25) && (s.IsMariaDB || len(t.nullableWithDefault) == 0) {
 		parts = append(parts, "changed TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP")
 	}
 	if d.chance(25) {

@@ -64,9 +64,11 @@ func (s scope) expr(t *dataType) string {
 	s.nesting++
 	e := s.choose(
 		option{20, func() string { return s.literal(t) }},
-		option{when(len(related) > 0, 40), func() string { return pick(s.dice, related).name }},
+		option{when(len(related) > 0, 40), func() string { return s.valueFor(pick(s.dice, related), t) }},
 		// Rows could fail with different errors, of which a statement may report any.
-		option{when(len(s.readable) > 0 && !s.isPerRow, 5), func() string { return pick(s.dice, s.readable).name }},
+		option{when(len(s.readable) > 0 && !s.isPerRow, 5), func() string {
+			return s.valueFor(pick(s.dice, s.readable), t)
+		}},
 		option{when(mayNest, 20), func() string { return s.operation(t) }},
 		option{when(mayNest, 4), func() string { return "COALESCE(" + s.expr(t) + ", " + s.expr(t) + ")" }},
 		option{when(mayNest, 3), func() string {
@@ -81,6 +83,17 @@ func (s scope) expr(t *dataType) string {
 		return e
 	}
 	return script.Reducible(e, t.fit[0])
+}
+
+// valueFor returns an expression that gives the value of v to something of type t.
+func (s scope) valueFor(v value, t *dataType) string {
+	// MySQL copies the bits of a FLOAT into a FLOAT(M,D), without rounding or a check of the range.
+	// It does both for any other expression. The same holds for DOUBLE.
+	isFloat := v.sql == "FLOAT" || v.sql == "DOUBLE"
+	if !s.IsMariaDB && isFloat && strings.HasPrefix(t.sql, v.sql+"(") {
+		return "(" + v.name + " + 0)"
+	}
+	return v.name
 }
 
 func (s scope) operation(t *dataType) string {
@@ -291,6 +304,10 @@ func (s scope) writeTo(target int) string {
 			inserted := "VALUES(" + c + ")"
 			if s.depth > 0 && !s.IsMariaDB {
 				inserted = t.name + "." + c
+			}
+			// MariaDB can count a row in which NULL replaces NULL, if the column has a default.
+			if s.IsMariaDB && slices.Contains(t.nullableWithDefault, c) {
+				inserted = "COALESCE(" + inserted + ", " + t.name + "." + c + ")"
 			}
 			return "INSERT " + ignore + s.insertion(target) + " ON DUPLICATE KEY UPDATE " +
 				s.oneOf(c+" = "+inserted, "k = "+t.name+".k + 1", "u = "+s.key(), "id = "+t.name+".id + 10")
