@@ -51,8 +51,8 @@ func TestLoadData(t *testing.T) {
 	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)
 		const ddl = "CREATE TABLE %s (id bigint NOT NULL PRIMARY KEY, v varchar(20), n decimal(10,2) NOT NULL " +
-			"DEFAULT 7, w varchar(5) DEFAULT 'w', x int DEFAULT 3, y int, z int DEFAULT (id + 1)) " +
-			"CHARACTER SET utf8mb4"
+			"DEFAULT 7, w varchar(5) DEFAULT 'w', x int DEFAULT 3, y int, z int DEFAULT (id + 1), " +
+			"zz int DEFAULT (1 + 1)) CHARACTER SET utf8mb4"
 		plain := b.dialWithLocalFile(t, b.servers[0].Addr, "main")
 		for i := range b.servers {
 			mustExec(t, b.dialWithLocalFile(t, b.servers[i].Addr, ""), "SET GLOBAL local_infile = 1")

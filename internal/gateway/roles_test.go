@@ -137,7 +137,15 @@ func (b *fixture) randomGrants(t *testing.T) {
 		var got [2]string
 		for i, side := range sides {
 			// The flavors disagree on whether it is an error to revoke what was not granted.
-			accepted(roots[i], statement)
+			// MySQL then revokes no other part of a list either, whereas the gateway does.
+			isServer := i == 1
+			first, rest, isList := strings.Cut(statement, ", ")
+			if isServer && isList && strings.HasPrefix(statement, "REVOKE") {
+				_, object, _ := strings.Cut(rest, " ON ")
+				accepted(roots[i], first+" ON "+object, "REVOKE "+rest)
+			} else {
+				accepted(roots[i], statement)
+			}
 			c := side.login(t, "prober", "main")
 			got[i] = accepted(c, probes...) + " " + accepted(c, choice) + " " + accepted(c, probes...)
 			_ = c.Close() // it has served its purpose

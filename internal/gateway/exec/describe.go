@@ -1,7 +1,9 @@
 package exec
 
 import (
+	"cmp"
 	"context"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
@@ -44,51 +46,71 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) ([
 			nullability = " NULL"
 		}
 		definitions[i] = plan.ColumnDefinition{Name: column.Name, SQL: column.Definition() + nullability}
-		// A server gives a copied column the default of its original. The described table has only
-		// that of the gathered copy, so the catalog is preferred.
-		origin := g.originOf(i, len(columns))
+		// A server gives a copied column the attributes of its original. The described table has
+		// them only for a temporary table, which the final query reads directly.
+		origin := cmp.Or(g.originOf(i, len(columns)), op.KnownOrigins[strings.ToLower(column.Name)])
 		original := s.Catalog().Table(origin.Database, origin.OrgTable).Column(origin.OrgName)
-		switch {
-		case original == nil: // it is an expression, or belongs to a temporary table
-			clause, err := shownDefault(&column.Shown)
-			if err != nil {
-				return nil, err
-			}
-			definitions[i].SQL += clause
-		case original.AutoIncrement: // the copy generates no values
-			definitions[i].SQL += " DEFAULT 0"
-		case original.Default == "":
-		// A server copies the default of a FLOAT as text, and so rounds it like the catalog.
-		case !original.DefaultMayBeInexact(), original.Kind == value.KindFloat:
-			definitions[i].SQL += " DEFAULT " + original.DefaultSQL()
-		default:
-			shards, err := s.Shards(origin.Database)
-			if err != nil {
-				return nil, err
-			}
-			literal, err := s.ExactDefault(ctx, AnyOf(origin.Database, shards), origin.OrgTable, original, false)
-			if err != nil {
-				return nil, err
-			}
-			definitions[i].SQL += " DEFAULT " + literal
+		var defaultSQL string
+		if original != nil {
+			defaultSQL, err = copiedDefault(ctx, s, origin, original)
+		} else {
+			original = &column.Shown
+			defaultSQL, err = shownDefault(original)
+		}
+		if err != nil {
+			return nil, err
+		}
+		if defaultSQL != "" {
+			definitions[i].SQL += " DEFAULT " + defaultSQL
+		}
+		if original.OnUpdate != "" {
+			definitions[i].SQL += " ON UPDATE " + original.OnUpdate
+		}
+		if column.JSONText { // MariaDB recognizes JSON by this constraint
+			definitions[i].SQL += " CHECK (JSON_VALID(" + value.Ident(column.Name) + "))"
 		}
 	}
 	return definitions, nil
 }
 
-// shownDefault returns the DEFAULT clause that SHOW CREATE TABLE has given a column, or "". It
-// fails if that text may not mean the same in the new table.
+// copiedDefault returns the default of a copy of a column in the catalog, or "".
+func copiedDefault(ctx context.Context, s Session, origin plan.Origin, c *catalog.Column) (string, error) {
+	switch {
+	case c.AutoIncrement: // the copy generates no values
+		return "0", nil
+	// A server copies the default of a FLOAT as text, and so rounds it like the catalog.
+	case !c.DefaultMayBeInexact(), c.Kind == value.KindFloat:
+		return c.DefaultSQL(), nil
+	}
+	shards, err := s.Shards(origin.Database)
+	if err != nil {
+		return "", err
+	}
+	return s.ExactDefault(ctx, AnyOf(origin.Database, shards), origin.OrgTable, c, false)
+}
+
+// shownDefault returns the default that SHOW CREATE TABLE has reported for the column of an
+// expression or of a temporary table, or "". It fails if that text may have lost characters, or
+// uses a sequence, of which the new table's shard may have another copy.
 func shownDefault(c *catalog.Column) (string, error) {
-	if c.Default == "" {
+	// MySQL gives a NOT NULL column from an expression the zero value of its type as its default,
+	// even where no statement may declare one.
+	allowsLiteral := c.Kind != value.KindJSON && c.Kind != value.KindGeometry
+	if !allowsLiteral && !c.DefaultIsExpr {
 		return "", nil
 	}
-	// A server copies the default of a FLOAT as text too. MySQL gives an expression an empty one.
-	isExact := !c.DefaultMayBeInexact() || c.Kind == value.KindFloat || c.Default == "''"
-	if !isExact || props.IsFilledFromSequence(c, parse.Mode{MariaDB: true}) {
+	// The session's SQL mode may not allow the escapes in the zero value of a BINARY.
+	if c.Base == "binary" && strings.ReplaceAll(c.Default, `\0`, "") == "''" {
+		return "''", nil
+	}
+	isText := c.Kind == value.KindString || c.Kind == value.KindBytes
+	hasReplacement := isText && strings.Contains(c.Default, "?")
+	hasRawBytes := c.Kind == value.KindBytes && strings.ContainsFunc(c.Default, func(r rune) bool { return r > '~' })
+	if hasReplacement || hasRawBytes || props.IsFilledFromSequence(c, parse.Mode{MariaDB: true}) {
 		return "", errcode.New(errcode.Unsupported, "copying the default of column "+c.Name+" in this statement",
 			"create the table first, and fill it with INSERT ... SELECT")
 	}
-	return " DEFAULT " + c.DefaultSQL(), nil
+	return c.DefaultSQL(), nil
 }
 
 // createEmpty creates table i without reading its rows.

@@ -202,6 +202,7 @@ func readDefaults(ctx context.Context, c *client.Conn, columns []Column) error {
 		shown := catalog.Column{Name: def.Name.Name, Type: columns[at].Type}
 		shown.SetDefault(src, def.Default)
 		shown.Default = catalog.ReportedExpression(shown.Default) // it goes into DDL for other servers
+		shown.OnUpdate = catalog.ReportedExpression(src.Text(def.OnUpdate))
 		columns[at].Shown = shown
 	}
 	return nil

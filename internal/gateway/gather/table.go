@@ -19,8 +19,8 @@ type Column struct {
 	Generated     string // expression of a generated column, which is always nullable
 	Invisible     bool
 	AutoIncrement bool
-	// Shown is what SHOW CREATE TABLE says about the column. Only Workspace.Define sets it, and it
-	// is not part of Definition.
+	// Shown has the DEFAULT and ON UPDATE clauses that SHOW CREATE TABLE reports. Only
+	// Workspace.Define sets it, and it is not part of Definition.
 	Shown catalog.Column
 	// JSONText marks a string that MariaDB's JSON functions embed without quoting it.
 	JSONText bool

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // FormatOf returns the file format that the statement specifies.
@@ -53,7 +54,7 @@ func TargetOf(db *catalog.Database, st *parse.LoadDataStmt, src []byte, mode par
 		}
 		// The field of a generated or assigned column is read and dropped.
 		if c != nil && c.Generated == "" && !assigned(st.Set, c.Name) {
-			column, missing = value.Ident(c.Name), missingValue(c)
+			column, missing = value.Ident(c.Name), missingValue(c, mode)
 		}
 		to.Columns, to.Missing = append(to.Columns, column), append(to.Missing, missing)
 		to.Variables = append(to.Variables, strings.ToLower(f.Var))
@@ -70,9 +71,9 @@ func assigned(set []parse.Assignment, column string) bool {
 // missingValue returns what a server stores for a row with too few fields. That is not the default,
 // but NULL if the column allows that and has no constant default, and otherwise the type's zero
 // value.
-func missingValue(c *catalog.Column) string {
+func missingValue(c *catalog.Column, mode parse.Mode) string {
 	switch {
-	case c.Nullable && (c.Default == "" || c.DefaultIsExpr):
+	case c.Nullable && (c.Default == "" || isComputedPerRow(c, mode)):
 		return "NULL"
 	case c.Base == "timestamp" && !c.Nullable:
 		return "NOW(6)"
@@ -82,6 +83,20 @@ func missingValue(c *catalog.Column) string {
 		return "0"
 	}
 	return "''"
+}
+
+// isComputedPerRow reports whether a server evaluates the default of c for each row. MariaDB
+// evaluates a constant expression once, and then treats it like a literal.
+func isComputedPerRow(c *catalog.Column, mode parse.Mode) bool {
+	if !c.DefaultIsExpr || !mode.MariaDB {
+		return c.DefaultIsExpr
+	}
+	varies := func(token parse.Lexeme) bool {
+		isColumn := token.Kind == parse.LexName && token.Word == "" // the server quotes their names
+		isImpure := props.Function(token.Word).Is(props.Nondeterministic | props.SessionDependent | props.Clock)
+		return isColumn || token.Variable != "" || isImpure
+	}
+	return slices.ContainsFunc(parse.Lexemes([]byte(c.Default), parse.Mode{MariaDB: true}), varies)
 }
 
 // addAssignments divides the expressions of the SET clause at the variables that fields fill.

@@ -3,7 +3,11 @@ package session
 import (
 	"cmp"
 	"errors"
+	"slices"
+	"strings"
+	"unicode/utf8"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
@@ -37,6 +41,9 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 			s.back.DescribingStatement(s.back.Route.Snapshot(), q.plan))
 		if err != nil {
 			return s.fail(s.back.HandleError(err))
+		}
+		if err := s.checkDefinitions(op, columns); err != nil {
+			return s.fail(err)
 		}
 		op = op.Complete(columns)
 	}
@@ -86,6 +93,26 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 		s.last.foundRows = r.Found
 	}
 	return s.sendServerOK(ok)
+}
+
+// checkDefinitions refuses the columns that a server has derived for a new table, if the session
+// would read their text differently. Servers print it in UTF-8 and with backslash escapes.
+func (s *Session) checkDefinitions(op *plan.CreateSelect, columns []plan.ColumnDefinition) error {
+	isUTF8 := strings.HasPrefix(s.back.Settings.Charset(), "utf8")
+	isMisread := func(r rune) bool {
+		return r >= utf8.RuneSelf && !isUTF8 || r == '\\' && s.back.Mode.NoBackslashEscapes
+	}
+	for _, c := range columns {
+		isDeclared := slices.ContainsFunc(op.Defined, func(d plan.ColumnDefinition) bool {
+			return strings.EqualFold(d.Name, c.Name)
+		})
+		if !isDeclared && strings.ContainsFunc(c.Name+c.SQL, isMisread) {
+			return errcode.New(errcode.Unsupported,
+				"copying the definition of column "+c.Name+" under this character set or SQL mode",
+				"create the table first, and fill it with INSERT ... SELECT")
+		}
+	}
+	return nil
 }
 
 // fillNewTable runs and commits the steps of CREATE TABLE ... SELECT that follow the first.

@@ -1408,5 +1408,20 @@ INSERT INTO preset_joined (d) VALUES (1)
 CREATE TEMPORARY TABLE preset_listed SELECT a, b, n, CONCAT('x', id) AS e FROM preset_brief JOIN preset
 INSERT INTO preset_listed (e) VALUES ('')
 SELECT * FROM preset_listed
-DROP TEMPORARY TABLE preset_brief, preset_listed
+CREATE TABLE preset_keys (u binary(16) NOT NULL, j json NOT NULL, a int, b int DEFAULT (a + 1))
+INSERT INTO preset_keys (u, j) VALUES ('', '[]')
+CREATE TABLE preset_united SELECT u, j FROM preset_keys, preset_brief UNION ALL SELECT u, j FROM preset_keys, preset
+SELECT preset_brief.*, n FROM preset JOIN preset_brief LIMIT 0
+CREATE TEMPORARY TABLE preset_timed (k int, at timestamp NULL DEFAULT '2020-01-01' ON UPDATE CURRENT_TIMESTAMP,
+  raw binary(2) DEFAULT 'ab', path varchar(9) DEFAULT 'C:\\x', name varchar(9) DEFAULT 'é')
+CREATE TABLE preset_kept SELECT * FROM preset_timed
+INSERT INTO preset_kept (k) VALUES (1), (2)
+SET timestamp = 1700000000
+UPDATE preset_kept SET k = 3 WHERE k = 2
+SET timestamp = DEFAULT, sql_mode = 'NO_BACKSLASH_ESCAPES'
+@refused CREATE TABLE preset_misread SELECT k, path FROM preset_timed
+SET sql_mode = DEFAULT, character_set_client = latin1
+@refused CREATE TABLE preset_misread SELECT k, name FROM preset_timed
+SET character_set_client = utf8mb4
+DROP TEMPORARY TABLE preset_brief, preset_listed, preset_timed
 @refused SELECT DEFAULT(k) FROM (SELECT n AS k, d FROM preset_joined) AS x JOIN preset ON preset.id = x.d

@@ -21,6 +21,9 @@ type Gather struct {
 	CalcFound bool     // Final has SQL_CALC_FOUND_ROWS
 	HasOffset bool     // Final may skip rows with OFFSET
 	Origins   []Origin // one per result column; nil if the columns are not known
+	// KnownOrigins is set instead of Origins if a star covers a temporary table. It has the other
+	// result columns, by their names in lower case.
+	KnownOrigins map[string]Origin
 	// Preferred, unless it is nil, returns the same rows but has a table with Sent. This Gather
 	// then runs only if sending proves impossible or useless.
 	Preferred *Gather

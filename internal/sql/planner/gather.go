@@ -101,6 +101,11 @@ func (a *analysis) gather() (*plan.Plan, error) {
 		for _, o := range a.Root.Outputs {
 			g.op.Origins = append(g.op.Origins, originOf(o.Column))
 		}
+	} else {
+		g.op.KnownOrigins = map[string]plan.Origin{}
+		for _, o := range a.Root.Outputs {
+			g.op.KnownOrigins[strings.ToLower(o.Name)] = originOf(o.Column)
+		}
 	}
 	// The Gather is built in any case, because it is the fallback of a Join.
 	if join := g.join(); join != nil {
@@ -408,14 +413,8 @@ func (g *gatherer) define(r *logical.Route, c *semantics.Column, n int) plan.Gat
 	// The final query may read the default with DEFAULT(column), which leaves its column
 	// unresolved.
 	mayBeRead := g.Unresolved[strings.ToLower(c.Name)]
-	// CREATE TABLE ... SELECT derives its columns from the query without rows. If that has a star
-	// over a temporary table, nothing but these copies says which defaults the columns get.
-	mayBeCopied := g.Root.Open && g.limitsToZero()
-	if mayBeRead || mayBeCopied || c.Def.Invisible {
+	if mayBeRead || c.Def.Invisible {
 		out.Default = c.Def.DefaultSQL()
-	}
-	if mayBeCopied && c.Def.AutoIncrement {
-		out.Default = "0"
 	}
 	// MariaDB requires an invisible column to have a default.
 	hasDefault := out.Nullable || out.Default != ""

@@ -67,7 +67,13 @@ func startsCopiedTable(code parse.Cursor, i int) bool {
 	if code.At(created).Word == "(" {
 		created--
 	}
-	return follows(code, created, "TABLE") || follows(code, created, "EXISTS")
+	// That name has one of the forms t, .t and db.t.
+	for before := created - 1; before >= created-3; before-- {
+		if word := code.At(before).Word; word == "TABLE" || word == "EXISTS" {
+			return true
+		}
+	}
+	return false
 }
 
 // advance reads the token at i, and reports whether a table follows it. expectsTable is the result

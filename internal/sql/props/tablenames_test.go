@@ -25,8 +25,9 @@ func TestNamedDatabases(t *testing.T) {
 		"SELECT victim.secret INTO x FROM t victim":                           "",
 		"CREATE TRIGGER x AFTER UPDATE ON t FOR EACH ROW DO NEW.c, NEW.d":     "",
 		"BEGIN NOT ATOMIC IF a.f() THEN CALL b.p; TRUNCATE c.t; END IF; END":  "a b c",
-		"CREATE TABLE t LIKE a.t; CREATE TABLE IF NOT EXISTS b.t (LIKE c.t)":  "a c",
+		"CREATE TABLE t LIKE a.t; CREATE TABLE IF NOT EXISTS b.t (LIKE c.t)":  "a b c",
 		"CREATE TRIGGER x AFTER INSERT ON t FOR EACH ROW DO NEW.c LIKE NEW.d": "",
+		"CREATE TABLE .t LIKE a.t":                                            "a",
 		"CREATE TABLE t (c text, CHECK (c LIKE t.d))":                         "",
 		"DO a.nextval(NEW.c), NEXTVAL(b.s), NEXT VALUE FOR c.s":               "a b c",
 	} {
