@@ -42,7 +42,7 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 		if err != nil {
 			return s.fail(s.back.HandleError(err))
 		}
-		if err := s.checkDefinitions(op, columns); err != nil {
+		if err := checkDefinitions(s.back, op, columns); err != nil {
 			return s.fail(err)
 		}
 		op = op.Complete(columns)
@@ -97,10 +97,13 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 
 // checkDefinitions refuses the columns that a server has derived for a new table, if the session
 // would read their text differently. Servers print it in UTF-8 and with backslash escapes.
-func (s *Session) checkDefinitions(op *plan.CreateSelect, columns []plan.ColumnDefinition) error {
-	isUTF8 := strings.HasPrefix(s.back.Settings.Charset(), "utf8")
+func checkDefinitions(back *backend.Backend, op *plan.CreateSelect, columns []plan.ColumnDefinition) error {
+	isUTF8 := strings.HasPrefix(back.Settings.Charset(), "utf8")
 	isMisread := func(r rune) bool {
-		return r >= utf8.RuneSelf && !isUTF8 || r == '\\' && s.back.Mode.NoBackslashEscapes
+		if r == '\\' {
+			return back.Mode.NoBackslashEscapes
+		}
+		return r >= utf8.RuneSelf && !isUTF8
 	}
 	for _, c := range columns {
 		isDeclared := slices.ContainsFunc(op.Defined, func(d plan.ColumnDefinition) bool {
