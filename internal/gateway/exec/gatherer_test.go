@@ -119,9 +119,10 @@ func (f *serverSession) Peek(ctx context.Context, sh exec.ShardRef, sql []byte, 
 	return len(rows) > 0, err
 }
 
-func (f *serverSession) Prepared() bool      { return false }
-func (f *serverSession) SetFoundRows(uint64) {}
-func (f *serverSession) CanSend() bool       { return false }
+func (f *serverSession) HasInfoStrings() bool { return true }
+func (f *serverSession) Prepared() bool       { return false }
+func (f *serverSession) SetFoundRows(uint64)  {}
+func (f *serverSession) CanSend() bool        { return false }
 
 func (f *serverSession) Send(ctx context.Context, sh exec.ShardRef, q exec.Query) func() (exec.Rows, error) {
 	return func() (exec.Rows, error) { return f.Query(ctx, sh, q) }

@@ -299,7 +299,8 @@ func (s scope) writeTo(target int) string {
 		option{5, func() string { return "INSERT " + ignore + s.insertion(target) }},
 		option{2, func() string { return "REPLACE " + s.insertion(target) }},
 		option{2, func() string {
-			c := pick(s.dice, t.columns[1:]).name
+			column := pick(s.dice, t.columns[1:])
+			c := column.name
 			// MySQL warns of VALUES() only when a session first runs the statement.
 			inserted := "VALUES(" + c + ")"
 			if s.depth > 0 && !s.IsMariaDB {
@@ -307,7 +308,7 @@ func (s scope) writeTo(target int) string {
 			}
 			// MariaDB can count a row in which NULL replaces NULL, if the column has a default.
 			if s.IsMariaDB && slices.Contains(t.nullableWithDefault, c) {
-				inserted = "COALESCE(" + inserted + ", " + t.name + "." + c + ")"
+				inserted = "COALESCE(" + inserted + ", " + column.fit[0] + ")"
 			}
 			return "INSERT " + ignore + s.insertion(target) + " ON DUPLICATE KEY UPDATE " +
 				s.oneOf(c+" = "+inserted, "k = "+t.name+".k + 1", "u = "+s.key(), "id = "+t.name+".id + 10")
