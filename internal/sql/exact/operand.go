@@ -28,7 +28,7 @@ func AppendOperand(dst, v []byte, t *catalog.Type) ([]byte, error) {
 	case t.Base != "timestamp" && !Comparable(v, t): // CAST may turn an invalid date into NULL
 	case t.Kind == value.KindString && t.Collation != "":
 		return fmt.Appendf(dst, "(%s COLLATE %s)", literal, t.Collation), nil
-	case t.Kind == value.KindUint: // a small literal would be signed
+	case t.Kind == value.KindUint, t.Kind == value.KindYear: // a small literal would be signed
 		return fmt.Appendf(dst, "CAST(%s AS UNSIGNED)", literal), nil
 	case t.Kind == value.KindDecimal && t.Scale == 0: // the literal would be an integer
 		return fmt.Appendf(dst, "CAST(%s AS DECIMAL(%d))", literal, cmp.Or(t.Length, maxDecimalDigits)), nil

@@ -172,7 +172,7 @@ func mixesTimeAndNumber(
 			hasTime = true
 		case t != nil && t.Kind == value.KindYear:
 			hasYear = true
-		case isNumber(e):
+		case isNumber(e), isFloatLiteral(e):
 			literal, ok := e.(*parse.Literal)
 			isFullYear := ok && literal.Kind == parse.LitInt && literal.End-literal.Start == len("2000")
 			hasNumber, mayBeShortYear = true, mayBeShortYear || !isFullYear
@@ -182,6 +182,12 @@ func mixesTimeAndNumber(
 		return hasNumber || hasYear
 	}
 	return hasYear && mayBeShortYear
+}
+
+// isFloatLiteral reports whether e is a number with an exponent, to which the binder gives no type.
+func isFloatLiteral(e parse.Expr) bool {
+	literal, ok := semantics.Unparen(e).(*parse.Literal)
+	return ok && literal.Kind == parse.LitFloat
 }
 
 // mayParse reports whether n may derive the type of its result from the text of a constant operand.

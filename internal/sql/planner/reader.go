@@ -162,9 +162,13 @@ func (f readerFinder) visit(e parse.Expr) {
 // which a server converts without a warning, because it may drop the warning for a constant.
 func (f readerFinder) readerOfCast(cast, operand parse.Expr) plan.Reader {
 	isText := func(t *catalog.Type) bool { return t.Kind == value.KindString }
+	call, _ := cast.(*parse.FuncCall)
+	isToDecimal := call != nil && call.CastType == "DECIMAL"
 	switch {
 	case !slices.ContainsFunc(resultTypes(f.Unit, operand, f.typeOf), isText):
-	case f.readers[cast] == plan.ReadToStore: // the warning for a whole value is never dropped
+	case isToDecimal: // MySQL drops that warning even for a whole value
+		return plan.ReadAsNumber
+	case f.readers[cast] == plan.ReadToStore: // the other warnings for a whole value are kept
 	case f.yieldsNumber(cast):
 		return plan.ReadAsNumber
 	case isCastToDate(cast):
