@@ -44,6 +44,7 @@ func TestSQL(t *testing.T) {
 			}
 			t.Run("planted", f.planted)
 			t.Run("set-operations", f.comparedSetOperations)
+			t.Run("outer-joins", f.nestedOuterJoins)
 			t.Run("random-keys", f.randomKeys)
 			t.Run("random-application", f.randomApplication)
 			t.Run("random-reports", f.randomReports)

@@ -82,9 +82,14 @@ type Select struct {
 	union  *semantics.Query // an enclosing UNION ALL whose LIMIT bounds this block
 }
 
+// IsSetSubquery reports whether s is an IN, EXISTS or ANY subquery.
+func (s *Select) IsSetSubquery() bool {
+	return s.asSet && s.Parent != nil
+}
+
 // FiltersOuterJoin reports whether s is an IN, EXISTS or ANY subquery of an outer join's condition.
 func (s *Select) FiltersOuterJoin() bool {
-	if !s.asSet || s.Parent == nil {
+	if !s.IsSetSubquery() {
 		return false
 	}
 	filtered := s.Join.parent // the join whose condition contains s
@@ -94,7 +99,7 @@ func (s *Select) FiltersOuterJoin() bool {
 // MatchesDerivedExpression reports whether s is an IN, EXISTS or ANY subquery that compares a value
 // of an enclosing block with an expression that a derived table has named.
 func (t *Tree) MatchesDerivedExpression(s *Select) bool {
-	if !s.asSet || s.Parent == nil {
+	if !s.IsSetSubquery() {
 		return false
 	}
 	selectsOne := slices.ContainsFunc(s.Outputs, func(o *semantics.Output) bool {
@@ -126,17 +131,23 @@ func isDerivedExpression(c *semantics.Column) bool {
 	if c == nil {
 		return false
 	}
+	_, output := mergeableOutput(c)
+	return output != nil && (output.Column == nil || isDerivedExpression(output.Column))
+}
+
+// mergeableOutput returns the result column that takes the place of c when a server merges its
+// derived table, and the block of that table. The output is nil if there is none.
+func mergeableOutput(c *semantics.Column) (*semantics.Block, *semantics.Output) {
 	b := mergeableBlock(c.Source)
 	if b == nil {
-		return false
+		return nil, nil
 	}
 	b.Meter.Scan(len(c.Source.Columns))
 	i := slices.Index(c.Source.Columns, c)
 	if i < 0 || i >= len(b.Outputs) { // a star covers unknown columns
-		return false
+		return nil, nil
 	}
-	inner := b.Outputs[i].Column
-	return inner == nil || isDerivedExpression(inner)
+	return b, b.Outputs[i]
 }
 
 // mergeableBlock returns the block of a derived table that a server need not materialize, or nil.

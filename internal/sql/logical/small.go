@@ -219,8 +219,7 @@ func (d *Decomposition) IsNotNull(c *semantics.Column) bool {
 	}
 	view := c.Source
 	d.Meter.Scan(len(view.Columns))
-	isOptional := d.home[view] != d.Selects[view.Block].Join
-	return !isOptional && d.IsNotNull(view.Query.Outputs[slices.Index(view.Columns, c)].Column)
+	return !d.IsOptional(view) && d.IsNotNull(view.Query.Outputs[slices.Index(view.Columns, c)].Column)
 }
 
 // SortedEquijoin is Equijoin for a small join that is followed by ORDER BY, or by GROUP BY with

@@ -58,8 +58,22 @@ const noSemijoin = "SUBQUERY(MATERIALIZATION)"
 //   - In the condition of an outer join, it can repeat the rows that have no match.
 //   - When it scans a materialized semijoin, it omits the comparison with an expression of a merged
 //     derived table, so that every row matches. 8.4.2 has this bug, and 9.7 does not.
+//   - On the optional side of an outer join, its duplicate weedout can drop a row without a match.
+//   - In a block that it runs repeatedly, it can find a match where there is none. A semijoin would
+//     gain little there, because failsAsHashJoin leaves such a block only nested loops.
 func (g *gatherer) failsAsSemijoin(s *logical.Select) bool {
-	return !g.b.env.Mode.MariaDB && (s.FiltersOuterJoin() || g.MatchesDerivedExpression(s))
+	if g.b.env.Mode.MariaDB || !s.IsSetSubquery() {
+		return false
+	}
+	filtersOptionalRows := s.FiltersOuterJoin() || g.mayBeOptional(s.Parent)
+	return filtersOptionalRows || g.mayBeRepeated(s.Parent) || g.MatchesDerivedExpression(s)
+}
+
+// mayBeOptional reports whether a server might merge a block into the optional side of an outer
+// join.
+func (g *gatherer) mayBeOptional(block *semantics.Block) bool {
+	source := g.sourceOf(block)
+	return source != nil && (g.IsOptional(source) || g.mayBeOptional(source.Block))
 }
 
 // noHashJoin is the hint that keeps MySQL from joining any table of a block by hashing.
@@ -102,6 +116,14 @@ func (g *gatherer) mayBeRepeated(block *semantics.Block) bool {
 // enclosingBlock returns the block into which a server might merge another, or nil.
 func (g *gatherer) enclosingBlock(block *semantics.Block) *semantics.Block {
 	// A view or a WITH query sees no enclosing block, but the server can merge it into one.
+	if source := g.sourceOf(block); source != nil {
+		return source.Block
+	}
+	return block.Parent
+}
+
+// sourceOf returns the derived table, view or WITH query that consists of a block, or nil.
+func (g *gatherer) sourceOf(block *semantics.Block) *semantics.Source {
 	g.Meter.Scan(len(g.Sources))
 	for _, s := range g.Sources {
 		q := s.Query
@@ -109,10 +131,10 @@ func (g *gatherer) enclosingBlock(block *semantics.Block) *semantics.Block {
 			q = q.Arms[0]
 		}
 		if q == block.Query {
-			return s.Block
+			return s
 		}
 	}
-	return block.Parent
+	return nil
 }
 
 func containsOuterJoin(f *semantics.From) bool {

@@ -84,6 +84,10 @@ func (g *Generator) query(r request) query {
 		if isComparedByMySQL && operator != " UNION ALL " {
 			operator = " UNION "
 		}
+		// MariaDB can match a value that EXCEPT ALL has removed.
+		if r.domains != nil && operator == " EXCEPT ALL " {
+			operator = " EXCEPT "
+		}
 		left.sql += operator + right.sql + g.orderLimit(r, nil, scopeOf(&table{columns: left.columns}, "").columns)
 		break
 	}
