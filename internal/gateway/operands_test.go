@@ -233,6 +233,9 @@ var foundWrites = []operandWrite{
 	{"SET sql_mode = DEFAULT", "INSERT INTO upserted (id, source, ts, v_null) SELECT id + 40, id, ts, v_null " +
 		"FROM source WHERE id = 1 ON DUPLICATE KEY UPDATE upserted.to_16 = VALUES(ts) IN (1e0, VALUES(v_null))",
 		"SELECT to_16 FROM upserted WHERE id = 11"},
+	{"SET sql_mode = DEFAULT", "INSERT INTO upserted (id) SELECT id + 10 FROM source WHERE id = 3 " +
+		"ON DUPLICATE KEY UPDATE upserted.to_6 = source.y > '99' AND source.y > POW(99, 1)",
+		"SELECT to_6 FROM upserted WHERE id = 13"},
 	{"SET sql_mode = ''", "INSERT INTO upserted (id) SELECT id + 10 FROM source WHERE id = 2 " +
 		"ON DUPLICATE KEY UPDATE upserted.to_3 = source.bi < source.g", "SELECT to_3 FROM upserted WHERE id = 12"},
 	{"SET sql_mode = ''", "INSERT INTO upserted (id) SELECT id + 10 FROM source WHERE id = 2 " +

@@ -43,7 +43,7 @@ func (f *fleet) nestedOuterJoins(t *testing.T) {
 			got := c.got.run(t.Context(), st)
 			if got.refusal() != "" {
 				refused++
-			} else if d := c.compareWithPlainPlans(st, got); d != nil {
+			} else if d := c.compareWithPlainPlans(st, got, f.flavor); d != nil {
 				t.Errorf("different %s\n%s\n%s\n%s", d.kind, d.detail, strings.Join(inserts, "\n"), st.SQL)
 			}
 		}
@@ -55,7 +55,7 @@ func (f *fleet) nestedOuterJoins(t *testing.T) {
 
 // compareWithPlainPlans returns nil if got has the rows that the reference server returns by
 // default, or those that it returns without semijoins, merges and join buffers.
-func (c *cluster) compareWithPlainPlans(st script.Statement, got answer) *difference {
+func (c *cluster) compareWithPlainPlans(st script.Statement, got answer, flavor string) *difference {
 	differsFromReference := func() *difference {
 		want := c.want.run(c.t.Context(), st)
 		want.types = got.types // they depend on the plan
@@ -65,7 +65,7 @@ func (c *cluster) compareWithPlainPlans(st script.Statement, got answer) *differ
 		return nil
 	}
 	switches := "semijoin=off,derived_merge=off,materialization=off"
-	if c.flavor != servers.MariaDB {
+	if flavor != servers.MariaDB {
 		switches += ",block_nested_loop=off"
 	}
 	execute(c.t, c.want.conn, "SET optimizer_switch = '"+switches+"' /*M! , join_cache_level = 0 */")
@@ -125,6 +125,9 @@ func (g *joinGenerator) clauses(depth int, outer []string) (sql string, tables [
 	if len(outer) > 0 {
 		conditions = append(conditions, g.comparison(tables, outer))
 	}
+	if len(outer) > 0 && g.chance(20) {
+		conditions = append(conditions, g.comparison(outer, outer))
+	}
 	if depth > 0 && g.chance(60) {
 		conditions = append(conditions, g.subquery(depth, tables))
 	}
@@ -154,14 +157,15 @@ func (g *joinGenerator) table(depth int, before []string) (sql, alias string) {
 		switch {
 		case hasExpressions && g.chance(40):
 			return g.oneOf("COALESCE("+g.column(tables)+", 2)", "1 + 1", "(SELECT 2)")
-		case g.chance(40):
+		case g.chance(20):
 			return g.oneOf("0", "1", "2")
-		case len(visible) > 0 && g.chance(20):
+		case len(visible) > 0 && g.chance(10):
 			return g.column(visible)
 		}
 		return g.column(tables)
 	}
-	return fmt.Sprintf("%s(SELECT %s id, %s a, %s b %s) %s", sql, item(), item(), item(), clauses, alias), alias
+	sql += "(SELECT " + g.oneOf("", "", "", "DISTINCT ") // which prevents a merge
+	return fmt.Sprintf("%s%s id, %s a, %s b %s) %s", sql, item(), item(), item(), clauses, alias), alias
 }
 
 func (g *joinGenerator) subquery(depth int, outer []string) string {

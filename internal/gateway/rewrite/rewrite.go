@@ -61,6 +61,9 @@ type Values struct {
 	// or is compared with a column for which HasCollation is true. A literal takes the column's
 	// collation.
 	HasCollation func(column, collation string) bool
+	// ConvertsLiteral, if it is not nil, leaves a variable in the text where it is true for one of
+	// its Result.Comparisons.
+	ConvertsLiteral func(Comparison) bool
 
 	Completion string // completion_type
 	// LockHolders maps server connection IDs to client IDs. It may be nil.
@@ -101,7 +104,9 @@ type Result struct {
 	// UsesString is true if one of them is a string with the connection's collation, and is not
 	// only stored.
 	UsesString bool
-	Locks      Locks
+	// Comparisons lists the columns with which the replaced variables are compared.
+	Comparisons []Comparison
+	Locks       Locks
 	// CalcFoundRows is true if the statement has SQL_CALC_FOUND_ROWS.
 	CalcFoundRows bool
 	// ListsClients is true if SQL has the rows of the process list, or other Rows with ShowsOthers.
@@ -153,7 +158,8 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 	w := &rewriter{
 		v: v, out: &Result{Replaced: map[string]bool{}}, mariaDB: mode.MariaDB, assigned: map[string]bool{},
 		plain: map[parse.Node]bool{}, keys: map[parse.Node]string{},
-		operands: map[parse.Node]bool{}, stored: map[parse.Node]bool{}, sql: sql, mode: mode,
+		operands: map[parse.Node]bool{}, stored: map[parse.Node]bool{}, compared: map[parse.Node][]string{},
+		sql: sql, mode: mode,
 	}
 	parse.Walk(stmt, w.collect)
 	definesColumns := ddlOf(stmt) != nil
@@ -300,6 +306,8 @@ type rewriter struct {
 	plain  map[parse.Node]bool
 	stored map[parse.Node]bool   // those of them that are assigned to a column
 	keys   map[parse.Node]string // the variables that are compared with a column, and its name
+	// compared maps the variables in the operands of a comparison to the columns among those.
+	compared map[parse.Node][]string
 	// operands contains the variables that are operands of arithmetic.
 	operands map[parse.Node]bool
 	// repeatedBytes is the size of the values that have replaced a variable for a second time.
@@ -365,6 +373,7 @@ func (w *rewriter) signed(n *parse.FuncCall, value int64) string {
 // collect records the statement's variable assignments, named lock functions and
 // SQL_CALC_FOUND_ROWS.
 func (w *rewriter) collect(n parse.Node) bool {
+	w.markCompared(comparedOperands(n))
 	switch x := n.(type) {
 	case *parse.TableRef:
 		w.listsTables = w.listsTables || w.isTableListing(x.Table)
@@ -514,6 +523,9 @@ func (w *rewriter) userVariable(x *parse.Variable) (string, bool) {
 		}
 	}
 	literal, ok := w.v.UserVars[name]
+	if ok && !w.mayCompareLiteral(x, literal) {
+		return "", false
+	}
 	// A short statement can name a large variable thousands of times. The server needs one copy.
 	if w.out.Replaced[name] {
 		const maxRepeatedBytes = 1 << 20

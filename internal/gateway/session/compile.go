@@ -172,6 +172,11 @@ func (s *Session) planWithVariables(q *query) (err error) {
 	if losesCollation {
 		q.values.HasCollation = hasCollation(s.meta.WithLoadedCatalog(q.snap).Catalog, p.Tables)
 	}
+	changesComparison := false
+	if len(q.uses.Comparisons) > 0 && !needsAllValues {
+		q.values.ConvertsLiteral = convertsLiteral(s.meta.WithLoadedCatalog(q.snap).Catalog, p.Tables)
+		changesComparison = slices.ContainsFunc(q.uses.Comparisons, q.values.ConvertsLiteral)
+	}
 	// CREATE TABLE ... SELECT derives columns from the types. Its INSERT gets a plan of its own.
 	definesColumns := p.Class == plan.DDL && !needsAllValues
 	switch {
@@ -179,7 +184,7 @@ func (s *Session) planWithVariables(q *query) (err error) {
 		q.values.KeepVars = true
 	case p.Class == plan.Read && !needsAllValues:
 		q.values.KeyVarsOnly = true
-	case !triggerAssigns && !losesCollation:
+	case !triggerAssigns && !losesCollation && !changesComparison:
 		return nil
 	}
 
@@ -191,8 +196,8 @@ func (s *Session) planWithVariables(q *query) (err error) {
 		return err
 	}
 	q.plan, err = s.buildPlan(q.text, env)
-	// Another session's variable may have the column's collation, and allow a better plan.
-	if err == nil && losesCollation {
+	// Another session's variable may have the column's collation or type, and allow a better plan.
+	if err == nil && (losesCollation || changesComparison) {
 		q.plan.NoCache = true
 	}
 	return err
@@ -236,6 +241,29 @@ func hasCollation(c *catalog.Catalog, tables []string) func(column, collation st
 			prevails := def.Collation == def.Charset+"_bin" && strings.HasPrefix(collation, def.Charset+"_")
 			return !prevails || strings.HasSuffix(collation, "_bin")
 		})
+	}
+}
+
+// convertsLiteral returns rewrite.Values.ConvertsLiteral for a statement with the given
+// plan.Plan.Tables. A name that none of them has is an alias, which may stand for any column.
+func convertsLiteral(c *catalog.Catalog, tables []string) func(rewrite.Comparison) bool {
+	return func(comparison rewrite.Comparison) bool {
+		var isNamed, namedConverts, anyConverts bool
+		for _, name := range tables {
+			database, table, _ := strings.Cut(name, ".")
+			def := c.Table(database, table)
+			if def == nil {
+				continue
+			}
+			for _, column := range def.Columns {
+				converts := comparison.DependsOnLiteral(column.Kind)
+				anyConverts = anyConverts || converts
+				if strings.EqualFold(column.Name, comparison.Column) {
+					isNamed, namedConverts = true, namedConverts || converts
+				}
+			}
+		}
+		return namedConverts || !isNamed && anyConverts
 	}
 }
 

@@ -87,6 +87,18 @@ func (s *Select) IsSetSubquery() bool {
 	return s.asSet && s.Parent != nil
 }
 
+// SearchesDerivedTable reports whether s is a correlated IN or ANY subquery that only filters the
+// rows of one derived table. A server can answer it by a lookup in an index of that table.
+func (t *Tree) SearchesDerivedTable(s *Select) bool {
+	isCompared := s.IsSetSubquery() && !s.exists
+	readsOneDerivedTable := len(s.Sources) == 1 && !s.Sources[0].Stored()
+	onlyFilters := !s.Grouped() && s.Having() == nil && len(s.Windows) == 0
+	if !isCompared || !readsOneDerivedTable || !onlyFilters {
+		return false
+	}
+	return len(t.inspect(s.Unit, s.Node).columns) > 0
+}
+
 // FiltersOuterJoin reports whether s is an IN, EXISTS or ANY subquery of an outer join's condition.
 func (s *Select) FiltersOuterJoin() bool {
 	if !s.IsSetSubquery() {

@@ -27,7 +27,6 @@ func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 	var blocks []*semantics.Block
 	var derived []*semantics.Query     // subqueries that become derived tables
 	var limited []*semantics.Query     // see maySplitLimit
-	var unmerged []*semantics.Query    // see findUnmerged
 	generated := map[parse.Node]bool{} // already written from the logical tree
 	g.b.walk(root, func(n parse.Node) bool {
 		if generated[n] {
@@ -52,9 +51,6 @@ func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 				ed.insert(x.Range().Start, "WITH _pelorus_limited"+g.listedColumns(q)+" AS (")
 				limited = append(limited, q)
 			}
-			if slices.ContainsFunc(g.unmerged, func(s *semantics.Source) bool { return s.Query == q }) {
-				unmerged = append(unmerged, q)
-			}
 			g.finalClauses(ed, q)
 			if q.Block != nil && q.Block.Select != nil {
 				blocks = append(blocks, q.Block)
@@ -75,6 +71,9 @@ func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 	// Only now is it known which select items have changed.
 	for _, block := range blocks {
 		g.keepNames(ed, block)
+		if g.losesOuterConditions(g.Selects[block]) { // HAVING rules out the search by an index
+			ed.insert(max(block.Select.FromSpan.End, block.Select.WhereSpan.End), " HAVING TRUE")
+		}
 	}
 	// This comes last, so that it encloses what the other edits have appended to a subquery.
 	for _, q := range derived {
@@ -83,30 +82,7 @@ func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 	for _, q := range limited {
 		ed.insert(q.Node.Range().End, ") SELECT * FROM _pelorus_limited"+limitClause(allRows))
 	}
-	for _, q := range unmerged {
-		ed.insert(q.Node.Range().End, limitClause(allRows))
-	}
 	return ed
-}
-
-// findUnmerged finds the derived tables that MySQL must not merge into the final query. 8.4.2 can
-// miss that an outer join makes a constant column of its optional table NULL. On one server a
-// semijoin often hides that bug, where the final query has none. finalEdits prevents the merge with
-// a LIMIT, which works in any enclosing statement.
-func (g *gatherer) findUnmerged() error {
-	if g.b.env.Mode.MariaDB {
-		return nil
-	}
-	g.unmerged = g.OptionalConstants()
-	for _, table := range g.unmerged {
-		// Materialization would round a quotient, or cut off the result of REPLACE.
-		if !all(table.Query.Outputs, logical.IsStoredOrLiteral) {
-			return errcode.New(errcode.Unsupported,
-				"this use of a constant column of the outer-joined table "+table.Name,
-				"select only columns and literals in that table, or end its query with a LIMIT")
-		}
-	}
-	return nil
 }
 
 // maySplitLimit reports whether q is a derived table whose LIMIT MariaDB may apply to each group or

@@ -29,7 +29,6 @@ type gatherer struct {
 	joined    map[*semantics.Column]bool      // columns by which the final query may look up rows
 	metadata  metadataDatabases
 	sortItems map[*logical.Route][]*plan.Text // the hidden columns of the routes that drive pages
-	unmerged  []*semantics.Source             // see findUnmerged
 	err       error
 }
 
@@ -43,7 +42,7 @@ func (a *analysis) decompose() (*gatherer, error) {
 	if limit := a.Root.Unparen().Limit; limit != nil && a.Located == nil {
 		g.op.HasOffset = limit.Offset != nil || limit.Raw // the parser does not analyze a raw clause
 	}
-	if err := cmp.Or(g.chooseServer(), a.checkDefaults(), g.findUnmerged()); err != nil {
+	if err := cmp.Or(g.chooseServer(), a.checkDefaults(), a.checkOptionalConstants()); err != nil {
 		return nil, err
 	}
 	// The chosen server reads the session's temporary tables and server-wide system tables itself.

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -59,21 +60,36 @@ const noSemijoin = "SUBQUERY(MATERIALIZATION)"
 //   - When it scans a materialized semijoin, it omits the comparison with an expression of a merged
 //     derived table, so that every row matches. 8.4.2 has this bug, and 9.7 does not.
 //   - On the optional side of an outer join, its duplicate weedout can drop a row without a match.
-//   - In a block that it runs repeatedly, it can find a match where there is none. A semijoin would
-//     gain little there, because failsAsHashJoin leaves such a block only nested loops.
 func (g *gatherer) failsAsSemijoin(s *logical.Select) bool {
 	if g.b.env.Mode.MariaDB || !s.IsSetSubquery() {
 		return false
 	}
-	filtersOptionalRows := s.FiltersOuterJoin() || g.mayBeOptional(s.Parent)
-	return filtersOptionalRows || g.mayBeRepeated(s.Parent) || g.MatchesDerivedExpression(s)
+	return s.FiltersOuterJoin() || g.mayBeOptional(s.Parent) || g.MatchesDerivedExpression(s)
 }
 
 // mayBeOptional reports whether a server might merge a block into the optional side of an outer
 // join.
 func (g *gatherer) mayBeOptional(block *semantics.Block) bool {
 	source := g.sourceOf(block)
-	return source != nil && (g.IsOptional(source) || g.mayBeOptional(source.Block))
+	if source == nil || !logical.IsMergeable(source) {
+		return false
+	}
+	return g.IsOptional(source) || g.mayBeOptional(source.Block)
+}
+
+// checkOptionalConstants refuses a final query in which MySQL 8.4 can miss that an outer join has
+// made a constant column NULL. On one server a semijoin often hides that bug, where the final query
+// has none. Materializing the table would avoid it, but can change the meaning of its columns: it
+// rounds a quotient, and turns 0x10 into a string.
+func (a *analysis) checkOptionalConstants() error {
+	if a.b.env.Mode.MariaDB {
+		return nil
+	}
+	if table := a.OptionalConstant(); table != nil {
+		return errcode.New(errcode.Unsupported, "this use of a constant column of the outer-joined table "+table.Name,
+			"use a column of its tables instead, or add a LIMIT to its query")
+	}
+	return nil
 }
 
 // noHashJoin is the hint that keeps MySQL from joining any table of a block by hashing.
@@ -153,6 +169,14 @@ func (g *gatherer) addedHints(s *logical.Select) (added string) {
 		added += " " + noHashJoin
 	}
 	return added
+}
+
+// losesOuterConditions reports whether the hints of s can expose another bug of MySQL 8.4. If an IN
+// is no semijoin, and searches a lone materialized table through an index, the server can omit
+// the conditions on outer tables. The hints can end both the semijoin of s and those that would
+// have given it further tables.
+func (g *gatherer) losesOuterConditions(s *logical.Select) bool {
+	return g.addedHints(s) != "" && g.SearchesDerivedTable(s)
 }
 
 // finalHints edits the hints of a block of the final query. It removes those for tables, because

@@ -160,8 +160,8 @@ func matchedOperands(n parse.Node) (operands []parse.Expr) {
 	return comparedOperands(n)
 }
 
-// mixesTimeAndNumber reports whether operands has both a date, time or YEAR column and a number
-// that a server would convert to that type.
+// mixesTimeAndNumber reports whether operands has both a date, time or YEAR column and a value
+// that a server may convert to that type in another way than beside a constant.
 func mixesTimeAndNumber(
 	operands []parse.Expr, isNumber func(parse.Expr) bool, typeOf func(parse.Node) *catalog.Type,
 ) bool {
@@ -172,10 +172,9 @@ func mixesTimeAndNumber(
 			hasTime = true
 		case t != nil && t.Kind == value.KindYear:
 			hasYear = true
-		case isNumber(e), isFloatLiteral(e):
-			literal, ok := e.(*parse.Literal)
-			isFullYear := ok && literal.Kind == parse.LitInt && literal.End-literal.Start == len("2000")
-			hasNumber, mayBeShortYear = true, mayBeShortYear || !isFullYear
+		case isNumber(e), mayBeConstant(e):
+			hasNumber = hasNumber || isNumber(e) || !isNeverNumber(e)
+			mayBeShortYear = mayBeShortYear || !isFullYearOrNull(e)
 		}
 	}
 	if hasTime {
@@ -184,10 +183,54 @@ func mixesTimeAndNumber(
 	return hasYear && mayBeShortYear
 }
 
-// isFloatLiteral reports whether e is a number with an exponent, to which the binder gives no type.
-func isFloatLiteral(e parse.Expr) bool {
-	literal, ok := semantics.Unparen(e).(*parse.Literal)
-	return ok && literal.Kind == parse.LitFloat
+// mayBeConstant reports whether e reads no column, apart from those of its subqueries.
+func mayBeConstant(e parse.Expr) bool {
+	readsColumn := false
+	parse.Walk(e, func(n parse.Node) bool {
+		_, isColumn := n.(*parse.ColumnRef)
+		_, isQuery := n.(parse.Query)
+		readsColumn = readsColumn || isColumn
+		return !readsColumn && !isQuery
+	})
+	return !readsColumn
+}
+
+// timeOrTextFunctions are common functions that never return a number.
+var timeOrTextFunctions = []string{
+	"NOW", "CURRENT_TIMESTAMP", "CURDATE", "CURRENT_DATE", "CURTIME", "CURRENT_TIME", "UTC_DATE", "UTC_TIME",
+	"UTC_TIMESTAMP", "SYSDATE", "LOCALTIME", "LOCALTIMESTAMP", "DATE", "TIME", "TIMESTAMP", "DATE_ADD", "DATE_SUB",
+	"ADDDATE", "SUBDATE", "ADDTIME", "SUBTIME", "TIMESTAMPADD", "LAST_DAY", "MAKEDATE", "MAKETIME", "CONVERT_TZ",
+	"FROM_UNIXTIME", "STR_TO_DATE", "SEC_TO_TIME", "DATE_FORMAT", "CONCAT",
+}
+
+// isNeverNumber reports whether a constant is known not to be a number. A parameter takes the type
+// of what it is compared with.
+func isNeverNumber(e parse.Expr) bool {
+	if chosen := chosenOperands(e); len(chosen) > 0 {
+		return all(chosen, isNeverNumber)
+	}
+	switch x := e.(type) {
+	case *parse.Param:
+		return true
+	case *parse.Literal:
+		return slices.Contains([]parse.LitKind{parse.LitString, parse.LitTemporal, parse.LitNull}, x.Kind)
+	case *parse.Binary:
+		return isInterval(x.Left) || isInterval(x.Right)
+	case *parse.FuncCall:
+		isListed := x.Schema.Name == "" && slices.Contains(timeOrTextFunctions, x.Name)
+		return isListed || slices.Contains([]string{"DATE", "DATETIME", "TIME", "CHAR"}, x.CastType)
+	}
+	return false
+}
+
+// isFullYearOrNull reports whether e is a literal that means the same beside a YEAR column as
+// beside a number. The server takes 20 and '20' for 2020 only beside the column.
+func isFullYearOrNull(e parse.Expr) bool {
+	literal, ok := e.(*parse.Literal)
+	if !ok {
+		return false
+	}
+	return literal.Kind == parse.LitNull || literal.Kind == parse.LitInt && literal.End-literal.Start == len("2000")
 }
 
 // mayParse reports whether n may derive the type of its result from the text of a constant operand.

@@ -10,7 +10,5 @@ INSERT INTO t2 VALUES (1, 1, 3), (2, 3, 1), (5, NULL, 1), (6, NULL, 2)
 INSERT INTO t3 VALUES (1, 1, 6)
 # A duplicate weedout drops the row without a match.
 @mysql WITH cte AS (SELECT 0 AS c FROM t1 a WHERE EXISTS (SELECT 0 FROM v1 v JOIN main.t4 b ON v.c = b.kn WHERE b.id >= a.w)) SELECT 0, x.kn, x.id FROM t3 x LEFT JOIN LATERAL (SELECT y.c FROM cte y) z ON x.n = z.c ORDER BY x.id, x.kn, 1
-# A subquery gets the constant of a table that has no match.
-SELECT x.id, d.id FROM t2 x LEFT JOIN (SELECT p.id, 0 AS a FROM t2 p LEFT JOIN t1 q ON p.a = q.kn) d ON x.b = d.a WHERE NOT EXISTS (SELECT 1 FROM t3 y JOIN (SELECT COALESCE(p.b, 2) AS a FROM t2 p LEFT JOIN t2 q ON p.id >= q.b) e ON y.kn <> e.a WHERE e.a >= d.a)
-# So does a condition on a lateral table's copy of an outer column.
-@mysql SELECT x.id, y.id FROM t2 x LEFT JOIN t3 y ON x.b = y.kn WHERE NOT EXISTS (SELECT 1 FROM t2 p LEFT JOIN LATERAL (SELECT p.id, 2 AS a, p.a AS b FROM main.t4) d ON p.a = d.b LEFT JOIN t2 q ON p.id = q.b WHERE d.b <> x.a)
+# An IN that is no semijoin loses the condition on the outer table.
+SELECT x.id, y.id FROM t2 x LEFT JOIN t2 y ON y.id = x.b AND y.a IN (SELECT d.a FROM (SELECT DISTINCT b, a FROM t2) d WHERE 2 = y.b)

@@ -21,3 +21,15 @@ SELECT @n, @sum, @max, @avg, LAST_INSERT_ID()
 SELECT id FROM sbtest1 ORDER BY id LIMIT 1, 2
 SELECT FOUND_ROWS()
 DROP TABLE IF EXISTS sbtest1
+# A server converts a literal to the type of the column that it is compared with, but not a variable.
+CREATE TABLE sbtest1 (id BIGINT PRIMARY KEY, y YEAR, d DATE, dt DATETIME, t TIME, big BIGINT, hit INT DEFAULT 0)
+INSERT INTO sbtest1 (id, y, d, dt, t, big) VALUES (1, 2020, '2020-01-01', '2020-01-01', '00:00:20', 9007199254740992), (4, 1999, NULL, NULL, NULL, 9007199254740993)
+SET @id = 1, @y = 20, @text = '20', @short = 200101, @day = 20200101, @long = '9007199254740993', @double = 9007199254740992e0
+SELECT y = @y, y = @text, d = @short, dt = @day, t = @text, big = @long, big = @double FROM sbtest1 ORDER BY id
+SELECT y = @y, y = @text, d = @short, dt = @day, t = @text, big = @long FROM sbtest1 WHERE id = @id
+SELECT id FROM (SELECT id, y AS renamed FROM sbtest1) c WHERE renamed = @y
+UPDATE sbtest1 SET hit = (y = @y) + 2 * (y < @y + 1) + 4 * (d BETWEEN @short AND @short) WHERE id = @id
+UPDATE sbtest1 SET hit = hit + 8 WHERE (id, y) = (@id, @y)
+INSERT INTO sbtest1 (id) VALUES (@id) ON DUPLICATE KEY UPDATE hit = hit + 16 * (y = @text) + 32
+SELECT id, hit FROM sbtest1 ORDER BY id
+DROP TABLE IF EXISTS sbtest1
