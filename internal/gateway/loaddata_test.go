@@ -86,6 +86,27 @@ func TestLoadData(t *testing.T) {
 				t.Error(got)
 			}
 		})
+		t.Run("special values of ENUM and TIMESTAMP", func(t *testing.T) {
+			const columns = " ADD e enum('new', 'done') NOT NULL, ADD f enum('', '0') DEFAULT '0', " +
+				"ADD ts timestamp NOT NULL DEFAULT '2001-01-01'"
+			b.file = "1\n2\tdone\t0\t\\N\n"
+			for _, options := range []string{"(id, e, f, ts)", "REPLACE (id, e, f, ts)"} {
+				load := func(c *client.Conn, table string) string {
+					mustExec(t, c, "DELETE FROM "+table)
+					mustExec(t, c, "ALTER TABLE "+table+columns)
+					defer mustExec(t, c, "ALTER TABLE "+table+" DROP e, DROP f, DROP ts")
+					if _, err := c.Exec(t.Context(), loadSQL(table, options)); err != nil {
+						return formatError(err)
+					}
+					query := "SELECT e + 0, f + 0, ts > '2020-01-01' FROM " + table + " ORDER BY id"
+					_, rows, err := c.QueryAll(t.Context(), query)
+					return fmt.Sprintf("%q %v", rows, err)
+				}
+				if want, got := load(plain, "plain"), load(gw, "sbtest1"); got != want {
+					t.Errorf("%s: the server has %s, and the gateway %s", options, want, got)
+				}
+			}
+		})
 		t.Run("in a transaction", func(t *testing.T) {
 			mustExec(t, gw, "DELETE FROM sbtest1")
 			b.file = "1\ta\t1\n2\tb\t2\n3\tc\t3\n"

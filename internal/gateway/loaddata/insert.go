@@ -26,6 +26,7 @@ type Target struct {
 	Table     string   // as SQL text
 	Columns   []string // as SQL text, in field order; "" discards the field
 	Missing   []string // as SQL text, by field: the value for a row with too few fields
+	Null      []string // likewise, the value for a field that is NULL
 	Variables []string // by field: the user variable that receives it, or ""
 	Set       []Assignment
 	Charset   string // MySQL name of the file's character set
@@ -175,7 +176,7 @@ func (t *Target) appendField(dst []byte, fields []Field, i int) []byte {
 	case i >= len(fields):
 		return append(dst, t.Missing[i]...)
 	case fields[i].Null:
-		return append(dst, "NULL"...)
+		return append(dst, t.Null[i]...)
 	}
 	return AppendValue(dst, fields[i].Data, t.Charset)
 }

@@ -17,7 +17,7 @@ func TestInsertStatements(t *testing.T) {
 	}
 	target := Target{
 		Table: "`t`", Columns: []string{"`a`", "", "`b`"}, Missing: []string{"NULL", "NULL", "''"},
-		Charset: "utf8mb4", Skip: 1,
+		Null: []string{"NULL", "NULL", "NULL"}, Charset: "utf8mb4", Skip: 1,
 		Variables: []string{"", "v", ""},
 	}
 	var got []string

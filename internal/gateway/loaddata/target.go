@@ -48,15 +48,18 @@ func TargetOf(db *catalog.Database, st *parse.LoadDataStmt, src []byte, mode par
 		}
 	}
 	for _, f := range fields {
-		c, column, missing := def.Column(f.Column.Name), "", "NULL"
+		c, column, missing, null := def.Column(f.Column.Name), "", "NULL", "NULL"
 		if c == nil && f.Var == "" {
 			return to, errcode.New(errcode.InsertUnknownColumn, f.Column.Name)
 		}
 		// The field of a generated or assigned column is read and dropped.
 		if c != nil && c.Generated == "" && !assigned(st.Set, c.Name) {
 			column, missing = value.Ident(c.Name), missingValue(c, mode)
+			if takesCurrentTime(c) {
+				null = currentTime
+			}
 		}
-		to.Columns, to.Missing = append(to.Columns, column), append(to.Missing, missing)
+		to.Columns, to.Missing, to.Null = append(to.Columns, column), append(to.Missing, missing), append(to.Null, null)
 		to.Variables = append(to.Variables, strings.ToLower(f.Var))
 	}
 	return to, to.addAssignments(st.Set, src, fields)
@@ -75,15 +78,22 @@ func missingValue(c *catalog.Column, mode parse.Mode) string {
 	switch {
 	case c.Nullable && (c.Default == "" || isComputedPerRow(c, mode)):
 		return "NULL"
-	case c.Base == "timestamp" && !c.Nullable:
-		return "NOW(6)"
-	case c.Kind == value.KindEnum:
-		return "1"
-	case c.Kind.Numeric():
+	case takesCurrentTime(c):
+		return currentTime
+	// An ENUM gets its error value, which a strict server accepts only as a string.
+	case c.Kind == value.KindEnum && !slices.Contains(c.Values, "0"):
+		return "'0'"
+	case c.Kind.Numeric(), c.Kind == value.KindEnum:
 		return "0"
 	}
 	return "''"
 }
+
+const currentTime = "NOW(6)"
+
+// takesCurrentTime reports whether LOAD DATA stores the time in c for a field that is NULL or
+// missing. An INSERT does that for NULL only without explicit_defaults_for_timestamp.
+func takesCurrentTime(c *catalog.Column) bool { return c.Base == "timestamp" && !c.Nullable }
 
 // isComputedPerRow reports whether a server evaluates the default of c for each row. MariaDB
 // evaluates a constant expression once, and then treats it like a literal.

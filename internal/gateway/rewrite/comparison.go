@@ -1,51 +1,184 @@
 package rewrite
 
 import (
+	"encoding/hex"
+	"math"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
-// Comparison is a user variable that a statement compares with a column, alone or within an
-// expression.
+// MySQL converts a constant to the type of the column that it is compared with, but leaves a
+// variable as it is. A YEAR of 2020 thus equals 20, and differs from a variable that holds 20. This
+// file finds the variables that a literal therefore cannot replace. MariaDB converts both alike.
+
+// Comparison is a variable that a statement compares with a column, alone or within an expression.
 type Comparison struct {
-	Column  string // the name without its table, or "" for any column
-	Literal string // the variable's value
+	Column string     // the name without its table, or "" for any column
+	Kind   value.Kind // of the variable's value, or KindNull for NULL
+	Text   string     // that value, as a server prints it
+	// within is the compared expression, or nil if that is the variable itself.
+	within parse.Expr
 }
 
-// DependsOnLiteral reports whether the comparison can have another result with the literal than
-// with the variable, if the column is of the given kind. A server converts a constant to the type
-// of the column, but not a variable: a YEAR of 2020 equals 20, and differs from a variable with 20.
-func (c Comparison) DependsOnLiteral(column value.Kind) bool {
-	isString := strings.HasSuffix(c.Literal, "'")
-	switch column {
-	case value.KindYear, value.KindTime:
+// DependsOnLiteral reports whether the comparison can have another result if a literal replaces the
+// variable. tables are those of the statement, with nil for one whose columns are unknown. A name
+// that none of them has is an alias, which may stand for any of their columns.
+func (c Comparison) DependsOnLiteral(tables []*catalog.Table) bool {
+	var isNamed, namedDepends, anyDepends bool
+	for _, table := range tables {
+		if table == nil {
+			anyDepends = true
+			continue
+		}
+		for i := range table.Columns {
+			column := &table.Columns[i]
+			depends := !c.isAlikeBeside(&column.Type)
+			anyDepends = anyDepends || depends
+			if strings.EqualFold(column.Name, c.Column) {
+				isNamed, namedDepends = true, namedDepends || depends
+			}
+		}
+	}
+	return namedDepends || !isNamed && anyDepends
+}
+
+// isAlikeBeside reports whether the variable and its literal are known to compare alike with a
+// column of type t.
+func (c Comparison) isAlikeBeside(t *catalog.Type) bool {
+	isAlone := c.within == nil
+	hasKind := func(kinds ...value.Kind) bool { return slices.Contains(kinds, c.Kind) }
+	switch {
+	case isAlone && hasKind(value.KindNull, t.Kind):
 		return true
-	case value.KindDate, value.KindDateTime:
-		return !isString
-	case value.KindInt, value.KindUint, value.KindDecimal, value.KindBit:
-		// A string or a double in a variable makes the server compare doubles.
-		const exactDigitsOfDouble = 15
-		isLongString := isString && len(c.Literal) > exactDigitsOfDouble+len("''")
-		return isLongString || strings.ContainsAny(c.Literal, "eE")
+	case t.Kind == value.KindYear:
+		return isAlone && hasKind(value.KindInt, value.KindUint) && !props.IsShortYear(c.Text)
+	case t.Kind == value.KindTime:
+		return false
+	case t.Kind == value.KindDate, t.Kind == value.KindDateTime:
+		if !isAlone {
+			return props.ReturnsDate(c.within)
+		}
+		// A server rejects a literal that is no date, but only warns of such a variable.
+		_, err := time.Parse(time.DateOnly, c.Text[:min(len(c.Text), len(time.DateOnly))])
+		return err == nil || hasKind(value.KindDate, value.KindDateTime)
+	case t.Base == "bigint", t.Kind == value.KindDecimal:
+		// A server compares these columns with a string or a double as doubles, unless it converts.
+		isExact := hasKind(value.KindNull, value.KindInt, value.KindUint, value.KindDecimal)
+		if !isAlone {
+			_, isArithmetic := c.within.(*parse.Binary)
+			return isExact && isArithmetic
+		}
+		const exactDigits = 15
+		number, _ := strconv.ParseFloat(c.Text, 64) // 0 for other text
+		hasFewDigits := c.Kind == value.KindDouble || len(c.Text) <= exactDigits
+		return isExact || hasFewDigits && math.Abs(number) < math.Pow10(exactDigits)
 	}
-	return false
+	return true
 }
 
-// mayCompareLiteral reports whether literal can replace a variable in the comparisons that contain
-// it. If so, it records those.
-func (w *rewriter) mayCompareLiteral(x *parse.Variable, literal string) bool {
-	var comparisons []Comparison
-	for _, column := range w.compared[x] {
-		comparisons = append(comparisons, Comparison{Column: column, Literal: literal})
+// withLiteral returns c with the value of a user variable, as Values.UserVars has it.
+func (c Comparison) withLiteral(literal string) Comparison {
+	c.Text = literal
+	opening, quoted, isString := strings.Cut(strings.TrimSuffix(literal, "'"), "'")
+	switch {
+	case literal == "NULL":
+		c.Kind = value.KindNull
+	case isString:
+		c.Kind, c.Text = value.KindString, quoted
+		if data, err := hex.DecodeString(quoted); err == nil && strings.HasSuffix(opening, "x") {
+			c.Text = string(data)
+		}
+	case strings.Trim(literal, "-0123456789") == "":
+		c.Kind = value.KindInt
+	case strings.Trim(literal, "-0123456789.") == "":
+		c.Kind = value.KindDecimal
+	default:
+		c.Kind = value.KindDouble
 	}
-	if w.v.ConvertsLiteral != nil && slices.ContainsFunc(comparisons, w.v.ConvertsLiteral) {
+	return c
+}
+
+// isConvertedAsLiteral reports whether a server would convert the literal of a user variable in a
+// comparison. It also adds the variable's comparisons to the result.
+func (w *rewriter) isConvertedAsLiteral(x *parse.Variable, literal string) (isConverted bool) {
+	if w.mariaDB {
 		return false
 	}
-	w.out.Comparisons = append(w.out.Comparisons, comparisons...)
-	return true
+	if w.compared == nil {
+		w.compared = Comparisons(w.stmt, func(n parse.Node) bool {
+			variable, ok := n.(*parse.Variable)
+			return ok && !variable.System
+		})
+	}
+	for _, c := range w.compared[x.Span] {
+		c = c.withLiteral(literal)
+		w.out.Comparisons = append(w.out.Comparisons, c)
+		isConverted = isConverted || c.DependsOnLiteral(w.v.Tables)
+	}
+	return isConverted
+}
+
+// Comparisons returns the comparisons with columns in a statement, by the span of each node for
+// which isVariable is true. The caller must fill in Kind and Text.
+func Comparisons(stmt parse.Node, isVariable func(parse.Node) bool) map[parse.Span][]Comparison {
+	found := map[parse.Span][]Comparison{}
+	parse.Walk(stmt, func(n parse.Node) bool {
+		var columns []string
+		var others []parse.Expr
+		for _, operand := range valuesOf(comparedOperands(n)) {
+			if column, ok := operand.(*parse.ColumnRef); ok && !isVariable(column) {
+				columns = append(columns, column.Name.Name)
+			} else {
+				others = append(others, operand)
+			}
+		}
+		// Otherwise a long list of columns and variables would take quadratic time.
+		const maxColumns = 16
+		if len(columns) > maxColumns {
+			columns = []string{""}
+		}
+		for i := 0; len(columns) > 0 && i < len(others); i++ {
+			for _, variable := range variablesOfConstant(others[i], isVariable) {
+				within, at := others[i], variable.Range()
+				if variable == parse.Node(within) {
+					within = nil
+				}
+				for _, column := range columns {
+					found[at] = append(found[at], Comparison{Column: column, within: within})
+				}
+			}
+		}
+		return true
+	})
+	return found
+}
+
+// variablesOfConstant returns the variables in e, or nil if e reads a column and so is no constant
+// without them either. It leaves out those of inner comparisons.
+func variablesOfConstant(e parse.Expr, isVariable func(parse.Node) bool) (variables []parse.Node) {
+	readsColumn := false
+	parse.Walk(e, func(n parse.Node) bool {
+		if isVariable(n) {
+			variables = append(variables, n)
+			return false
+		}
+		switch n.(type) {
+		case *parse.ColumnRef, *parse.TableRef:
+			readsColumn = true
+		}
+		return !readsColumn && comparedOperands(n) == nil
+	})
+	if readsColumn {
+		return nil
+	}
+	return variables
 }
 
 // comparedOperands returns the operands that n compares with each other, or nil.
@@ -58,7 +191,15 @@ func comparedOperands(n parse.Node) []parse.Expr {
 	case *parse.Between:
 		return []parse.Expr{x.Expr, x.Low, x.High}
 	case *parse.InExpr:
-		return append([]parse.Expr{x.Expr}, x.List...)
+		return slices.Concat([]parse.Expr{x.Expr}, x.List, itemsOf(x.Query))
+	case *parse.CaseExpr:
+		var operands []parse.Expr
+		for i := 0; x.Operand != nil && i < len(x.Whens); i++ {
+			operands = append(operands, x.Whens[i].Cond)
+		}
+		if operands != nil {
+			return append(operands, x.Operand)
+		}
 	case *parse.FuncCall:
 		if x.Name == "NULLIF" {
 			return x.Args
@@ -67,41 +208,37 @@ func comparedOperands(n parse.Node) []parse.Expr {
 	return nil
 }
 
-// markCompared fills w.compared for the operands of one comparison.
-func (w *rewriter) markCompared(operands []parse.Expr) {
-	columns := columnsAmong(operands)
-	if len(columns) == 0 {
-		return
-	}
-	// Otherwise a long list of columns and variables would take quadratic time.
-	const maxColumns = 16
-	if len(columns) > maxColumns {
-		columns = []string{""}
-	}
+// valuesOf replaces the rows and subqueries among operands with their items, and removes the
+// parentheses and plus signs that a server ignores.
+func valuesOf(operands []parse.Expr) (values []parse.Expr) {
 	for _, operand := range operands {
-		parse.Walk(operand, func(n parse.Node) bool {
-			if x, ok := n.(*parse.Variable); ok && !x.System {
-				w.compared[x] = columns
+		var inner []parse.Expr
+		switch x := operand.(type) {
+		case *parse.Paren:
+			inner = []parse.Expr{x.Expr}
+		case *parse.Unary:
+			if x.Op == "+" {
+				inner = []parse.Expr{x.Expr}
 			}
-			// A query with tables is no constant. The walk of collect reaches inner comparisons.
-			query, isQuery := n.(*parse.SelectStmt)
-			readsTables := isQuery && len(query.From) > 0
-			return !readsTables && comparedOperands(n) == nil
-		})
+		case *parse.Tuple:
+			inner = x.Items
+		case *parse.Subquery:
+			inner = itemsOf(x.Query)
+		}
+		if inner == nil {
+			values = append(values, operand)
+		}
+		values = append(values, valuesOf(inner)...)
 	}
+	return values
 }
 
-// columnsAmong returns the names of the operands that are columns, also within rows.
-func columnsAmong(operands []parse.Expr) (names []string) {
-	for _, operand := range operands {
-		switch x := operand.(type) {
-		case *parse.ColumnRef:
-			names = append(names, x.Name.Name)
-		case *parse.Paren:
-			names = append(names, columnsAmong([]parse.Expr{x.Expr})...)
-		case *parse.Tuple:
-			names = append(names, columnsAmong(x.Items)...)
+// itemsOf returns the expressions that a query, which may be nil, selects.
+func itemsOf(query parse.Query) (items []parse.Expr) {
+	for _, item := range topItems(query) {
+		if item.Expr != nil {
+			items = append(items, item.Expr)
 		}
 	}
-	return names
+	return items
 }

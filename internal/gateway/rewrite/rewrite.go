@@ -17,7 +17,9 @@ import (
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // Values is the session state available for substitution.
@@ -61,9 +63,9 @@ type Values struct {
 	// or is compared with a column for which HasCollation is true. A literal takes the column's
 	// collation.
 	HasCollation func(column, collation string) bool
-	// ConvertsLiteral, if it is not nil, leaves a variable in the text where it is true for one of
-	// its Result.Comparisons.
-	ConvertsLiteral func(Comparison) bool
+	// Tables has the tables of the statement, or is nil until a plan has shown them. A variable
+	// becomes props.NonConstant if one of its Result.Comparisons with them depends on that.
+	Tables []*catalog.Table
 
 	Completion string // completion_type
 	// LockHolders maps server connection IDs to client IDs. It may be nil.
@@ -158,8 +160,7 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 	w := &rewriter{
 		v: v, out: &Result{Replaced: map[string]bool{}}, mariaDB: mode.MariaDB, assigned: map[string]bool{},
 		plain: map[parse.Node]bool{}, keys: map[parse.Node]string{},
-		operands: map[parse.Node]bool{}, stored: map[parse.Node]bool{}, compared: map[parse.Node][]string{},
-		sql: sql, mode: mode,
+		operands: map[parse.Node]bool{}, stored: map[parse.Node]bool{}, stmt: stmt, sql: sql, mode: mode,
 	}
 	parse.Walk(stmt, w.collect)
 	definesColumns := ddlOf(stmt) != nil
@@ -306,8 +307,9 @@ type rewriter struct {
 	plain  map[parse.Node]bool
 	stored map[parse.Node]bool   // those of them that are assigned to a column
 	keys   map[parse.Node]string // the variables that are compared with a column, and its name
-	// compared maps the variables in the operands of a comparison to the columns among those.
-	compared map[parse.Node][]string
+	// compared is the result of Comparisons for stmt, or nil until a variable is replaced.
+	compared map[parse.Span][]Comparison
+	stmt     parse.Statement
 	// operands contains the variables that are operands of arithmetic.
 	operands map[parse.Node]bool
 	// repeatedBytes is the size of the values that have replaced a variable for a second time.
@@ -373,7 +375,6 @@ func (w *rewriter) signed(n *parse.FuncCall, value int64) string {
 // collect records the statement's variable assignments, named lock functions and
 // SQL_CALC_FOUND_ROWS.
 func (w *rewriter) collect(n parse.Node) bool {
-	w.markCompared(comparedOperands(n))
 	switch x := n.(type) {
 	case *parse.TableRef:
 		w.listsTables = w.listsTables || w.isTableListing(x.Table)
@@ -523,9 +524,6 @@ func (w *rewriter) userVariable(x *parse.Variable) (string, bool) {
 		}
 	}
 	literal, ok := w.v.UserVars[name]
-	if ok && !w.mayCompareLiteral(x, literal) {
-		return "", false
-	}
 	// A short statement can name a large variable thousands of times. The server needs one copy.
 	if w.out.Replaced[name] {
 		const maxRepeatedBytes = 1 << 20
@@ -535,16 +533,20 @@ func (w *rewriter) userVariable(x *parse.Variable) (string, bool) {
 		}
 	}
 	w.out.Replaced[name] = true
-	if !ok {
-		return "NULL", true
+	sql := "NULL"
+	if ok {
+		sql = "(" + VariableValue(literal) + ")"
 	}
 	// In arithmetic, it matters whether 5 is unsigned or a decimal. The typed form of a string is
 	// not used, because its COLLATE clause would override the collation of a column.
 	typed := w.v.TypedVars[name]
 	if isNumber := strings.HasPrefix(typed, "CAST("); isNumber && w.operands[x] {
-		return "(" + typed + ")", true
+		sql = "(" + typed + ")"
 	}
-	return "(" + VariableValue(literal) + ")", true
+	if w.isConvertedAsLiteral(x, cmp.Or(literal, "NULL")) {
+		return props.NonConstant(sql), true
+	}
+	return sql, true
 }
 
 func (w *rewriter) function(x *parse.FuncCall) (string, bool) {

@@ -174,8 +174,10 @@ func (s *Session) planWithVariables(q *query) (err error) {
 	}
 	changesComparison := false
 	if len(q.uses.Comparisons) > 0 && !needsAllValues {
-		q.values.ConvertsLiteral = convertsLiteral(s.meta.WithLoadedCatalog(q.snap).Catalog, p.Tables)
-		changesComparison = slices.ContainsFunc(q.uses.Comparisons, q.values.ConvertsLiteral)
+		q.values.Tables = knownTables(s.meta.WithLoadedCatalog(q.snap).Catalog, p.Tables)
+		changesComparison = slices.ContainsFunc(q.uses.Comparisons, func(c rewrite.Comparison) bool {
+			return c.DependsOnLiteral(q.values.Tables)
+		})
 	}
 	// CREATE TABLE ... SELECT derives columns from the types. Its INSERT gets a plan of its own.
 	definesColumns := p.Class == plan.DDL && !needsAllValues
@@ -196,8 +198,8 @@ func (s *Session) planWithVariables(q *query) (err error) {
 		return err
 	}
 	q.plan, err = s.buildPlan(q.text, env)
-	// Another session's variable may have the column's collation or type, and allow a better plan.
-	if err == nil && (losesCollation || changesComparison) {
+	// Another session's variable may have the column's collation, and allow a better plan.
+	if err == nil && losesCollation {
 		q.plan.NoCache = true
 	}
 	return err
@@ -244,27 +246,15 @@ func hasCollation(c *catalog.Catalog, tables []string) func(column, collation st
 	}
 }
 
-// convertsLiteral returns rewrite.Values.ConvertsLiteral for a statement with the given
-// plan.Plan.Tables. A name that none of them has is an alias, which may stand for any column.
-func convertsLiteral(c *catalog.Catalog, tables []string) func(rewrite.Comparison) bool {
-	return func(comparison rewrite.Comparison) bool {
-		var isNamed, namedConverts, anyConverts bool
-		for _, name := range tables {
-			database, table, _ := strings.Cut(name, ".")
-			def := c.Table(database, table)
-			if def == nil {
-				continue
-			}
-			for _, column := range def.Columns {
-				converts := comparison.DependsOnLiteral(column.Kind)
-				anyConverts = anyConverts || converts
-				if strings.EqualFold(column.Name, comparison.Column) {
-					isNamed, namedConverts = true, namedConverts || converts
-				}
-			}
+// knownTables returns the definitions that the catalog has for the given plan.Plan.Tables.
+func knownTables(c *catalog.Catalog, names []string) (tables []*catalog.Table) {
+	for _, name := range names {
+		database, table, _ := strings.Cut(name, ".")
+		if def := c.Table(database, table); def != nil {
+			tables = append(tables, def)
 		}
-		return namedConverts || !isNamed && anyConverts
 	}
+	return tables
 }
 
 // buildPlan plans a parsed statement, and records in the plan which privileges it needs. The caller

@@ -53,8 +53,10 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 	hasOneCollation := !s.MixesCollations && sharesCollation(s.Refs)
 	size := growingText{runner: r}
 	defer size.release()
+	compared := r.comparedVariables(s)
 	for _, ref := range s.Refs {
 		d := env.load(ref.Variable)
+		isConverted := r.isConvertedAsLiteral(d, s.Tree, compared[ref.Span])
 		asJSON, err := r.jsonFunctionFor(d, s, ref, env)
 		if err != nil {
 			return nil, err
@@ -107,6 +109,9 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 			sql = d.collatedSQL()
 		default:
 			sql, err = r.hideString(d)
+		}
+		if isConverted {
+			sql = d.nonConstant(sql)
 		}
 		if asJSON != "" {
 			sql = asJSON + "(" + sql + ", '$')"

@@ -333,7 +333,11 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 		if d, err = inPlace(d); err != nil {
 			return "", err
 		}
-		return c.resultSQL(s, d, use)
+		sql, err := c.resultSQL(s, d, use)
+		if c.isConvertedAsLiteral(d, c.sql.Tree, c.comparisons(c.sql.Tree, c.isCall)[at]) {
+			sql = d.nonConstant(sql)
+		}
+		return sql, err
 	}
 	key := "''"
 	if !s.isConstant && err == nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // Session is the state that decides how a server reads the expressions.
@@ -43,6 +44,9 @@ func Expressions(placeholders []Placeholder, values []Value, s Session) ([][]byt
 		var err error
 		if list[i], err = w.expression(v, at(i)); err != nil {
 			return nil, err
+		}
+		if isConvertedAsLiteral(v, at(i)) {
+			list[i] = []byte(props.NonConstant(string(list[i])))
 		}
 		list[i] = w.withColumnType(list[i], v, at(i))
 	}
@@ -93,6 +97,24 @@ func (w writer) expression(sent Value, p Placeholder) ([]byte, error) {
 		return w.literal(v), nil
 	}
 	return w.number(v, p, target), nil
+}
+
+// maxPlainDouble limits the doubles that are written as integers. Larger ones are printed with an
+// exponent, and soon equal several integers.
+const maxPlainDouble = 1e15
+
+// isConvertedAsLiteral reports whether MySQL could compare a constant otherwise than the
+// parameter, because it converts only a constant to the type of a YEAR or BIGINT column.
+func isConvertedAsLiteral(sent Value, p Placeholder) bool {
+	if p.use != compared && p.use != computed {
+		return false
+	}
+	v := sent.convert(p.derived)
+	if p.derived == year {
+		return (v.kind.isNumber() || v.kind.isString()) && props.IsShortYear(string(v.data))
+	}
+	f, _ := parseDouble(string(v.data))
+	return p.derived.isInteger() && v.kind == double && math.Abs(f) >= maxPlainDouble
 }
 
 // mayStoreNumber reports whether p can be the value of a numeric column. Any other column converts
@@ -221,8 +243,6 @@ func (w writer) number(v Value, p Placeholder, target kind) []byte {
 
 // literal writes a value in the form that the planner can route by.
 func (w writer) literal(v Value) []byte {
-	// Larger doubles are printed with an exponent, and soon equal several integers.
-	const maxPlainDouble = 1e15
 	switch {
 	case v.sql != nil:
 		return v.sql

@@ -21,15 +21,17 @@ import (
 // gatherer lowers a logical.Decomposition to a Gather.
 type gatherer struct {
 	*analysis
-	parts     *logical.Decomposition
-	op        *plan.Gather
-	names     map[*semantics.Column]string    // in the temporary tables
-	keyNames  map[*logical.ComputedKey]string // likewise
-	computed  map[semantics.Expr]string       // replacements for the expressions that routes compute
-	joined    map[*semantics.Column]bool      // columns by which the final query may look up rows
-	metadata  metadataDatabases
-	sortItems map[*logical.Route][]*plan.Text // the hidden columns of the routes that drive pages
-	err       error
+	parts    *logical.Decomposition
+	op       *plan.Gather
+	names    map[*semantics.Column]string    // in the temporary tables
+	keyNames map[*logical.ComputedKey]string // likewise
+	computed map[semantics.Expr]string       // replacements for the expressions that routes compute
+	joined   map[*semantics.Column]bool      // columns by which the final query may look up rows
+	// converting has the columns in whose index a lookup would convert the key; see noteKey.
+	converting map[*semantics.Column]bool
+	metadata   metadataDatabases
+	sortItems  map[*logical.Route][]*plan.Text // the hidden columns of the routes that drive pages
+	err        error
 }
 
 // decompose divides the statement into routes, and chooses the server for the final query.
@@ -38,6 +40,7 @@ func (a *analysis) decompose() (*gatherer, error) {
 		analysis: a, op: &plan.Gather{CalcFound: a.CalcFound()}, names: map[*semantics.Column]string{},
 		computed: map[semantics.Expr]string{}, joined: map[*semantics.Column]bool{},
 		keyNames: map[*logical.ComputedKey]string{}, metadata: a.neededDatabases(),
+		converting: map[*semantics.Column]bool{},
 	}
 	if limit := a.Root.Unparen().Limit; limit != nil && a.Located == nil {
 		g.op.HasOffset = limit.Offset != nil || limit.Raw // the parser does not analyze a raw clause

@@ -100,6 +100,7 @@ func (g *gatherer) findJoinColumns() {
 			if c := u.ColumnOf(side); c != nil && !g.IsConstant(semantics.Expr{Unit: u, Node: other}) {
 				g.joined[c.Origin()] = true
 			}
+			g.noteKey(u.ColumnOf(side), u, other)
 		}
 		switch x := n.(type) {
 		case *parse.Binary:
@@ -111,6 +112,7 @@ func (g *gatherer) findJoinColumns() {
 			// The server looks up each left value in the subquery's column.
 			if q := u.Queries[x.Query]; q != nil && len(q.Outputs) > 0 {
 				g.joined[q.Outputs[0].Column] = true
+				g.notePair(q.Outputs[0].Column, u.ColumnOf(x.Expr))
 			}
 		}
 		return true
@@ -122,10 +124,47 @@ func (g *gatherer) findJoinColumns() {
 				if !cond.Pushed {
 					g.joined[cond.Pair[0]] = true
 					g.joined[cond.Pair[1]] = true
+					g.notePair(cond.Pair[0], cond.Pair[1])
 				}
 			}
 		})
 	}
+}
+
+// A server converts a key to the type of the index in which it looks the key up, and so can find
+// other rows than a comparison would: the INT 2 for a subquery that returns 2.4, or a single BIGINT
+// for a string that equals several as a double. Where the types differ, the final query therefore
+// gets an index only if the client's table has one. noteKey and notePair find such columns.
+
+// noteKey adds c, which may be nil, to g.converting if its equality with key converts the key.
+func (g *gatherer) noteKey(c *semantics.Column, u *semantics.Unit, key parse.Expr) {
+	hasSubquery := false
+	parse.Walk(key, func(n parse.Node) bool {
+		_, isQuery := n.(parse.Query)
+		hasSubquery = hasSubquery || isQuery
+		return !hasSubquery
+	})
+	if c == nil || !hasSubquery && u.ColumnOf(key) == nil {
+		return
+	}
+	inner, result := resultOf(u, key)
+	own, other := semantics.Classify(c.Type), inner.TypeOf(result)
+	// The server repeats the comparison for the rows that it has found, unless the key is constant.
+	mayBeRounded := hasSubquery && (other.Class != own.Class || other.Scale > own.Scale)
+	if mayBeRounded || differInClass(own, other) {
+		g.converting[c.Origin()] = true
+	}
+}
+
+// notePair is noteKey for both sides of an equality of two columns, which may be nil.
+func (g *gatherer) notePair(a, b *semantics.Column) {
+	if a != nil && b != nil && differInClass(semantics.Classify(a.Type), semantics.Classify(b.Type)) {
+		g.converting[a.Origin()], g.converting[b.Origin()] = true, true
+	}
+}
+
+func differInClass(a, b semantics.Type) bool {
+	return a.Class != b.Class && a.Class != semantics.Unknown && b.Class != semantics.Unknown
 }
 
 // indexes returns the index definitions of r's temporary table.
@@ -165,6 +204,9 @@ func (g *gatherer) indexes(r *logical.Route, stored layout, tieBreaker string) (
 	for _, c := range r.Columns {
 		isLookedUp := g.joined[c] && !slices.Contains(stored.unindexed, c)
 		if !isLookedUp || startsIndex[c] || len(out) >= maxIndexes {
+			continue
+		}
+		if g.converting[c] && !logical.Indexed(c) {
 			continue
 		}
 		// Servers reject an index on a type such as JSON, or on CHAR(0).

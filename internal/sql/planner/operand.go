@@ -39,8 +39,7 @@ type operandUse struct {
 	setsScale bool
 	// mayBeParsed is as in plan.ValueUse.
 	mayBeParsed bool
-	// isConverted is true if the operand is compared with another kind of type. A server converts a
-	// constant to the type of a date, time or YEAR column, but does not convert a column.
+	// isConverted is true within a comparison for which analysis.convertsConstants is true.
 	isConverted bool
 	// mayBeInteger is true if the operand may be read as an integer. MySQL rounds a FLOAT column,
 	// but cuts off the fraction of a constant of that type.
@@ -71,6 +70,7 @@ func (a *analysis) operandUses(
 		other := operandUse{
 			within: cmp.Or(own.within, n), setsScale: own.setsScale, mayBeParsed: own.mayBeParsed || a.mayParse(n),
 			mayBeInteger: own.mayBeInteger && len(chosenOperands(n)) > 0 || !keepsFractions(n),
+			isConverted:  own.isConverted,
 		}
 		parse.Walk(n, func(operand parse.Node) bool {
 			if operand != n {
@@ -82,8 +82,8 @@ func (a *analysis) operandUses(
 		if compared := comparedOperands(n); slices.ContainsFunc(compared, isNumber) {
 			mark(operandUse{kind: comparedUse}, compared...)
 		}
-		if compared := matchedOperands(n); mixesTimeAndNumber(compared, isNumber, typeOf) || own.isConverted {
-			mark(operandUse{within: n, isConverted: true}, slices.Concat(compared, chosenOperands(n))...)
+		if compared := matchedOperands(n); a.convertsConstants(compared, isNumber, typeOf) {
+			mark(operandUse{within: n, isConverted: true}, compared...)
 		}
 		if x, ok := n.(*parse.Collate); ok { // it replaces the operand's own collation
 			mark(operandUse{kind: copiedUse}, x.Expr)
@@ -158,79 +158,6 @@ func matchedOperands(n parse.Node) (operands []parse.Expr) {
 		return operands
 	}
 	return comparedOperands(n)
-}
-
-// mixesTimeAndNumber reports whether operands has both a date, time or YEAR column and a value
-// that a server may convert to that type in another way than beside a constant.
-func mixesTimeAndNumber(
-	operands []parse.Expr, isNumber func(parse.Expr) bool, typeOf func(parse.Node) *catalog.Type,
-) bool {
-	var hasTime, hasYear, hasNumber, mayBeShortYear bool
-	for _, e := range operands {
-		switch t := typeOf(semantics.Unparen(e)); {
-		case semantics.Classify(t).Class == semantics.Temporal:
-			hasTime = true
-		case t != nil && t.Kind == value.KindYear:
-			hasYear = true
-		case isNumber(e), mayBeConstant(e):
-			hasNumber = hasNumber || isNumber(e) || !isNeverNumber(e)
-			mayBeShortYear = mayBeShortYear || !isFullYearOrNull(e)
-		}
-	}
-	if hasTime {
-		return hasNumber || hasYear
-	}
-	return hasYear && mayBeShortYear
-}
-
-// mayBeConstant reports whether e reads no column, apart from those of its subqueries.
-func mayBeConstant(e parse.Expr) bool {
-	readsColumn := false
-	parse.Walk(e, func(n parse.Node) bool {
-		_, isColumn := n.(*parse.ColumnRef)
-		_, isQuery := n.(parse.Query)
-		readsColumn = readsColumn || isColumn
-		return !readsColumn && !isQuery
-	})
-	return !readsColumn
-}
-
-// timeOrTextFunctions are common functions that never return a number.
-var timeOrTextFunctions = []string{
-	"NOW", "CURRENT_TIMESTAMP", "CURDATE", "CURRENT_DATE", "CURTIME", "CURRENT_TIME", "UTC_DATE", "UTC_TIME",
-	"UTC_TIMESTAMP", "SYSDATE", "LOCALTIME", "LOCALTIMESTAMP", "DATE", "TIME", "TIMESTAMP", "DATE_ADD", "DATE_SUB",
-	"ADDDATE", "SUBDATE", "ADDTIME", "SUBTIME", "TIMESTAMPADD", "LAST_DAY", "MAKEDATE", "MAKETIME", "CONVERT_TZ",
-	"FROM_UNIXTIME", "STR_TO_DATE", "SEC_TO_TIME", "DATE_FORMAT", "CONCAT",
-}
-
-// isNeverNumber reports whether a constant is known not to be a number. A parameter takes the type
-// of what it is compared with.
-func isNeverNumber(e parse.Expr) bool {
-	if chosen := chosenOperands(e); len(chosen) > 0 {
-		return all(chosen, isNeverNumber)
-	}
-	switch x := e.(type) {
-	case *parse.Param:
-		return true
-	case *parse.Literal:
-		return slices.Contains([]parse.LitKind{parse.LitString, parse.LitTemporal, parse.LitNull}, x.Kind)
-	case *parse.Binary:
-		return isInterval(x.Left) || isInterval(x.Right)
-	case *parse.FuncCall:
-		isListed := x.Schema.Name == "" && slices.Contains(timeOrTextFunctions, x.Name)
-		return isListed || slices.Contains([]string{"DATE", "DATETIME", "TIME", "CHAR"}, x.CastType)
-	}
-	return false
-}
-
-// isFullYearOrNull reports whether e is a literal that means the same beside a YEAR column as
-// beside a number. The server takes 20 and '20' for 2020 only beside the column.
-func isFullYearOrNull(e parse.Expr) bool {
-	literal, ok := e.(*parse.Literal)
-	if !ok {
-		return false
-	}
-	return literal.Kind == parse.LitNull || literal.Kind == parse.LitInt && literal.End-literal.Start == len("2000")
 }
 
 // mayParse reports whether n may derive the type of its result from the text of a constant operand.

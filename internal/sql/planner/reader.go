@@ -232,7 +232,7 @@ func (f readerFinder) markCompared(general plan.Reader, operands []parse.Expr) {
 		})
 	}
 	switch {
-	case mixesTimeAndNumber(operands, f.isNumber, f.typeOf), mixesAddresses(operands, f.typeOf):
+	case f.convertsConstants(operands, f.isNumber, f.typeOf), mixesAddresses(operands, f.typeOf):
 	case slices.ContainsFunc(operands, f.isNumber) && slices.ContainsFunc(operands, f.isWordLiteral):
 	case slices.ContainsFunc(operands, f.isNumber):
 		f.mark(plan.ReadBesideNumber, operands...)

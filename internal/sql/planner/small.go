@@ -46,6 +46,10 @@ func (g *gatherer) inline() *plan.Inline {
 	if !g.b.env.Mode.MariaDB && g.parts.HasInSubquery() {
 		return nil
 	}
+	// A server indexes a derived table as it likes; see noteKey.
+	if len(g.converting) > 0 {
+		return nil
+	}
 	onlyReturned := map[plan.Origin]bool{}
 	// Depending on its plan, MySQL itself sorts timestamps by their local time.
 	sortsAsPrinted := func(c *semantics.Column) bool {

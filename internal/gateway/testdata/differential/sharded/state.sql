@@ -32,4 +32,8 @@ UPDATE sbtest1 SET hit = (y = @y) + 2 * (y < @y + 1) + 4 * (d BETWEEN @short AND
 UPDATE sbtest1 SET hit = hit + 8 WHERE (id, y) = (@id, @y)
 INSERT INTO sbtest1 (id) VALUES (@id) ON DUPLICATE KEY UPDATE hit = hit + 16 * (y = @text) + 32
 SELECT id, hit FROM sbtest1 ORDER BY id
+# Nor a parameter, or a key that it finds without an index.
+PREPARE short_year FROM 'SELECT id FROM sbtest1 WHERE y = ?'
+EXECUTE short_year USING @y
+SELECT id FROM sbtest1 WHERE hit = (SELECT id / 10e0 FROM sbtest1 WHERE id = 4)
 DROP TABLE IF EXISTS sbtest1
