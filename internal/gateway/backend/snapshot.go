@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -330,11 +331,18 @@ func (a *snapshotAttempt) run(waited time.Duration) error {
 		}
 		// A stalled server has already been waited for, and an operator takes longer.
 		unresolved, _ := errors.AsType[txn.Unresolved](reason)
-		if waited < timeout && !unresolved.IsFailing && b.Route.Healthy(p.shard) {
+		mayEndSoon := waited < timeout && !unresolved.IsFailing && b.Route.Healthy(p.shard)
+		if mayEndSoon || usedFormerPrimary(reason) {
 			again = &attemptError{fmt.Errorf("%s: %v", p.name(), reason)}
 		}
 	}
 	return again
+}
+
+// usedFormerPrimary reports whether an attempt failed because a shard's primary was replaced
+// meanwhile. The next attempt uses the new one, so it is worth making however long others took.
+func usedFormerPrimary(err error) bool {
+	return errors.Is(err, pool.ErrClosed) || errors.Is(err, txn.ErrPrimaryChanged)
 }
 
 // isTransient reports whether a server's error is due to its state, and not to the statement.

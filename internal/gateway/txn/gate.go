@@ -37,6 +37,9 @@ type Primaries map[string]*pool.Pool
 // ErrGateLost means that commits may have resumed before the snapshots were taken.
 var ErrGateLost = errors.New("cross-shard commits were not paused for long enough")
 
+// ErrPrimaryChanged means that commits were paused on another server than a snapshot reads.
+var ErrPrimaryChanged = errors.New("its primary has changed")
+
 // gate pauses cross-shard commits for snapshots.
 type gate struct {
 	mu sync.Mutex
@@ -100,7 +103,7 @@ func (p Pause) Failing(shard string) []Unresolved {
 // of the Failing transactions.
 func (p Pause) Check(shard string, server *pool.Pool, rows footprint.Set) error {
 	if p.primaries != nil && p.primaries[shard] != server {
-		return errors.New("its primary has changed")
+		return ErrPrimaryChanged
 	}
 	for _, u := range p.unresolved[shard] {
 		matters := !u.IsFailing
