@@ -137,7 +137,8 @@ func (f fixture) plantReplicationError() {
 	errorLog, err := f.QueryServer(replica, "SELECT @@log_error")
 	must(f.t, err)
 	f.WaitFor("the applier's error", func() error {
-		status, err := f.Try("tablet", "status", replica.Tablet, "--json")
+		// A bundle has the status of the cluster, which follows that of the tablet by one poll.
+		status, err := f.Try("status", "--json")
 		if !strings.Contains(readFile(f.t, errorLog), canary) || !strings.Contains(status, "1062") {
 			return errors.Join(err, errors.New("the error log or the status lacks it"))
 		}
@@ -166,8 +167,9 @@ func (f fixture) secrets() []string {
 		"insight_key", access.AdminToken, access.ViewerToken, access.ConsoleToken,
 		creds.App.Password, creds.DBA.Password, creds.Repl.Password, creds.Stream.Password,
 	}
-	for _, server := range f.PrimaryServers() {
-		own, err := creds.ForShard(server.Keyspace, server.Shard)
+	// The cluster cannot list its shards during an outage, so these are from badDayConfig.
+	for _, keyspace := range []string{"commerce", "reports"} {
+		own, err := creds.ForShard(keyspace, "-")
 		must(f.t, err)
 		secrets = append(secrets, own.App.Password, own.DBA.Password, own.Repl.Password, own.Stream.Password,
 			own.ClusterPeer.Password, own.KeyspacePeer.Password)
