@@ -45,6 +45,10 @@ const (
 	upsertOfQuery = "INSERT INTO target (id) SELECT s.id + 1 FROM source s ON DUPLICATE KEY UPDATE result = "
 	updateOfJoin  = "UPDATE target JOIN source s ON s.id + 1 = target.id SET result = "
 	showResults   = "\nSELECT result FROM target ORDER BY id"
+
+	functionScript = "DROP FUNCTION IF EXISTS f\n" +
+		"CREATE FUNCTION f() RETURNS $t READS SQL DATA RETURN (SELECT $v FROM source LIMIT 1)\n" +
+		"SELECT [$c; f()] FROM source ORDER BY id"
 )
 
 // valueScripts compare the column $c with the value $v, whose type is $t.
@@ -52,7 +56,8 @@ var valueScripts = map[string]string{
 	"variable in a query": "SET @v = $v\nSELECT [$c; @v] FROM source ORDER BY id",
 	"variable in a write": "SET @v = $v\nUPDATE target SET result = [$c; @v] WHERE id IN (2, 3, 4)" + showResults,
 	"variable in an operand": "SET @v = $v\nUPDATE target SET result = CONCAT_WS(',', $c = COALESCE(@v, NULL), " +
-		"$c < @v + 0, +$c = @v, @v IN (SELECT $c FROM source s WHERE s.id = target.id)) WHERE id > 1" + showResults,
+		"$c < @v + 0, +$c = @v, (SELECT $c) = @v) WHERE id IN (2, 3, 4)" + showResults,
+	"variable in a search":  "SET @v = $v\nSELECT @v IN (SELECT $c FROM source WHERE id = 1)",
 	"variable in an upsert": "SET @v = $v\n" + upsertOfQuery + "[s.$c; @v]" + showResults,
 	"variable in a join":    "SET @v = $v\n" + updateOfJoin + "[s.$c; @v]" + showResults,
 	"literal in an upsert":  upsertOfQuery + "[s.$c; $v]" + showResults,
@@ -60,9 +65,10 @@ var valueScripts = map[string]string{
 	"local variable": "DROP PROCEDURE IF EXISTS p\n" +
 		"CREATE PROCEDURE p(x $t) SELECT [$c; x], $c = COALESCE(x, NULL), ($c, 1) = (x, 1) FROM source ORDER BY id\n" +
 		"CALL p($v)",
-	"function": "DROP FUNCTION IF EXISTS f\n" +
-		"CREATE FUNCTION f() RETURNS $t READS SQL DATA RETURN (SELECT $v FROM source LIMIT 1)\n" +
-		"SELECT [$c; f()] FROM source ORDER BY id",
+	"function": functionScript,
+	"function of each row": strings.NewReplacer("f() RETURNS", "f(i INT) RETURNS", "f()", "f(id)").
+		Replace(functionScript),
+	"deterministic function": strings.Replace(functionScript, "READS SQL DATA", "DETERMINISTIC", 1),
 	// MySQL has bugs with a list of TIME parameters, and with a number above 65535 beside a YEAR.
 	"parameter": "SET @v = $v\nPREPARE q FROM 'SELECT $c = ?, NULLIF($c, ?) IS NULL FROM source ORDER BY id'\n" +
 		"EXECUTE q USING @v, @v",
@@ -124,7 +130,7 @@ func comparedTables() []string {
 			rows[i] += ", " + value
 		}
 	}
-	const options = ") /* SHARD BY (id) */"
+	const options = ") DEFAULT COLLATE utf8mb4_general_ci /* SHARD BY (id) */"
 	statements := []string{
 		"SET sql_mode = ''",
 		"CREATE TABLE source (id INT PRIMARY KEY" + columns + options,
@@ -143,6 +149,7 @@ type comparer struct{ single, gateway *client.Conn }
 // runForEachColumn requires the gateway to fail each script, or to give the result of the server.
 func (c comparer) runForEachColumn(t *testing.T, scripts []string) {
 	accepted := 0
+	var lastFailure error
 	for _, script := range scripts {
 		script = severalComparisons.ReplaceAllString(script,
 			"CONCAT_WS(',', $1 = $2, $1 < $2, $1 BETWEEN $2 AND $2, $1 IN ($2, $2))")
@@ -150,6 +157,7 @@ func (c comparer) runForEachColumn(t *testing.T, scripts []string) {
 			statements := strings.Split(strings.ReplaceAll(script, "$c", column.name), "\n")
 			got, err := lastRows(t, c.gateway, statements)
 			if err != nil {
+				lastFailure = err
 				continue
 			}
 			accepted++
@@ -160,7 +168,7 @@ func (c comparer) runForEachColumn(t *testing.T, scripts []string) {
 	}
 	// An upsert refuses most pairs of different types.
 	if all := len(scripts) * len(comparedColumns); accepted < all/8 {
-		t.Errorf("the gateway accepted only %d of %d scripts", accepted, all)
+		t.Errorf("the gateway accepted only %d of %d scripts; the last failed with %v", accepted, all, lastFailure)
 	}
 }
 

@@ -107,6 +107,26 @@ func TestLoadData(t *testing.T) {
 				}
 			}
 		})
+		t.Run("missing field with a computed default", func(t *testing.T) {
+			b.file = "1\n"
+			mustBeAccepted := map[string]bool{
+				"NOW()": true, "CURDATE()": true, "id + 1": true, "2 * 3": true, "UNIX_TIMESTAMP()": false,
+				"UNIX_TIMESTAMP('2020-01-01')": false, "WEEK('2020-01-01')": false, "ABS(1)": false,
+			}
+			for expr, isRequired := range mustBeAccepted {
+				load := func(c *client.Conn, table string) (string, error) {
+					mustExec(t, c, "DELETE FROM "+table)
+					mustExec(t, c, "ALTER TABLE "+table+" ADD computed DOUBLE")
+					mustExec(t, c, "ALTER TABLE "+table+" ALTER computed SET DEFAULT ("+expr+")")
+					defer mustExec(t, c, "ALTER TABLE "+table+" DROP computed")
+					return lastRows(t, c, []string{loadSQL(table, "(id, computed)"), "SELECT computed FROM " + table})
+				}
+				want, _ := load(plain, "plain")
+				if got, err := load(gw, "sbtest1"); got != want && (err == nil || isRequired) {
+					t.Errorf("%s: the server has %s, and the gateway %s (%v)", expr, want, got, err)
+				}
+			}
+		})
 		t.Run("in a transaction", func(t *testing.T) {
 			mustExec(t, gw, "DELETE FROM sbtest1")
 			b.file = "1\ta\t1\n2\tb\t2\n3\tc\t3\n"
@@ -163,7 +183,7 @@ func mustExec(t *testing.T, c *client.Conn, q string) {
 
 func dumpTable(t *testing.T, c *client.Conn, table string) string {
 	t.Helper()
-	_, rows, err := c.QueryAll(context.Background(), "SELECT id, HEX(v), n, w, x, y FROM "+table+" ORDER BY id")
+	_, rows, err := c.QueryAll(context.Background(), "SELECT id, HEX(v), n, w, x, y, z, zz FROM "+table+" ORDER BY id")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -120,6 +121,11 @@ func (s *Batches) Next() (Batch, error) {
 		b.SQL = t.appendRow(b.SQL, fields)
 		s.assign = t.assignVariables(s.assign[:0], fields) // only the last row's values remain
 		for i := len(fields); i < len(t.Columns); i++ {
+			if t.Missing[i] == unknownValue && !t.Strict {
+				return Batch{}, errcode.New(errcode.Unsupported,
+					"LOAD DATA of a row without a field for column "+t.Columns[i]+", whose default calls a function",
+					"add the field to each row, or leave the column out of the statement's list")
+			}
 			if t.Variables[i] == "" {
 				b.warn(errno.TooFewFields, "doesn't contain data for all columns")
 			}

@@ -73,10 +73,13 @@ func assigned(set []parse.Assignment, column string) bool {
 
 // missingValue returns what a server stores for a row with too few fields. That is not the default,
 // but NULL if the column allows that and has no constant default, and otherwise the type's zero
-// value.
+// value. The result is unknownValue if the gateway cannot tell whether the default is constant.
 func missingValue(c *catalog.Column, mode parse.Mode) string {
+	isPerRow, isKnown := isComputedPerRow(c, mode)
 	switch {
-	case c.Nullable && (c.Default == "" || isComputedPerRow(c, mode)):
+	case c.Nullable && !isKnown:
+		return unknownValue
+	case c.Nullable && (c.Default == "" || isPerRow):
 		return "NULL"
 	case takesCurrentTime(c):
 		return currentTime
@@ -89,24 +92,35 @@ func missingValue(c *catalog.Column, mode parse.Mode) string {
 	return "''"
 }
 
-const currentTime = "NOW(6)"
+const (
+	currentTime  = "NOW(6)"
+	unknownValue = ""
+)
 
 // takesCurrentTime reports whether LOAD DATA stores the time in c for a field that is NULL or
 // missing. An INSERT does that for NULL only without explicit_defaults_for_timestamp.
 func takesCurrentTime(c *catalog.Column) bool { return c.Base == "timestamp" && !c.Nullable }
 
 // isComputedPerRow reports whether a server evaluates the default of c for each row. MariaDB
-// evaluates a constant expression once, and then treats it like a literal.
-func isComputedPerRow(c *catalog.Column, mode parse.Mode) bool {
+// evaluates a constant expression once, and then treats it like a literal. It decides for each
+// function whether that is constant, so most functions leave the answer unknown.
+func isComputedPerRow(c *catalog.Column, mode parse.Mode) (isPerRow, isKnown bool) {
 	if !c.DefaultIsExpr || !mode.MariaDB {
-		return c.DefaultIsExpr
+		return c.DefaultIsExpr, true
 	}
-	varies := func(token parse.Lexeme) bool {
+	isKnown = true
+	for _, token := range parse.Lexemes([]byte(c.Default), parse.Mode{MariaDB: true}) {
 		isColumn := token.Kind == parse.LexName && token.Word == "" // the server quotes their names
-		isImpure := props.Function(token.Word).Is(props.Nondeterministic | props.SessionDependent | props.Clock)
-		return isColumn || token.Variable != "" || isImpure
+		// With an argument, UNIX_TIMESTAMP does not read the clock.
+		varies := props.Function(token.Word).Is(props.Generator|props.Clock) && token.Word != "UNIX_TIMESTAMP"
+		if isColumn || varies {
+			return true, true
+		}
+		isLiteral := token.Kind == parse.LexString || token.Kind == parse.LexNumber
+		isOperator := slices.Contains([]string{"+", "-", "*", "(", ")"}, token.Word)
+		isKnown = isKnown && (isLiteral || isOperator)
 	}
-	return slices.ContainsFunc(parse.Lexemes([]byte(c.Default), parse.Mode{MariaDB: true}), varies)
+	return false, isKnown
 }
 
 // addAssignments divides the expressions of the SET clause at the variables that fields fill.

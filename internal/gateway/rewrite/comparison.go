@@ -16,43 +16,50 @@ import (
 
 // MySQL converts a constant to the type of the column that it is compared with, but leaves a
 // variable as it is. A YEAR of 2020 thus equals 20, and differs from a variable that holds 20. This
-// file finds the variables that a literal therefore cannot replace. MariaDB converts both alike.
+// file finds the variables that a literal therefore cannot replace. MariaDB converts both alike,
+// and spares only the result of a nondeterministic function.
 
 // Comparison is a variable that a statement compares with a column, alone or within an expression.
 type Comparison struct {
 	Column string     // the name without its table, or "" for any column
 	Kind   value.Kind // of the variable's value, or KindNull for NULL
 	Text   string     // that value, as a server prints it
-	// within is the compared expression, or nil if that is the variable itself.
-	within parse.Expr
+	// Within is the compared expression, or nil if that is the variable itself.
+	Within parse.Expr
 }
 
 // DependsOnLiteral reports whether the comparison can have another result if a literal replaces the
-// variable. tables are those of the statement, with nil for one whose columns are unknown. A name
-// that none of them has is an alias, which may stand for any of their columns.
+// variable. tables is as for MayMeet.
 func (c Comparison) DependsOnLiteral(tables []*catalog.Table) bool {
-	var isNamed, namedDepends, anyDepends bool
+	return c.MayMeet(tables, func(t *catalog.Type) bool { return !c.isAlikeBeside(t) })
+}
+
+// MayMeet reports whether the compared column may have a type that matches. tables are those of the
+// statement, with nil for one whose columns are unknown. A name that none of them has is an alias,
+// which may stand for any of their columns.
+func (c Comparison) MayMeet(tables []*catalog.Table, matches func(*catalog.Type) bool) bool {
+	var isNamed, namedMatches, anyMatches bool
 	for _, table := range tables {
 		if table == nil {
-			anyDepends = true
+			anyMatches = true
 			continue
 		}
 		for i := range table.Columns {
 			column := &table.Columns[i]
-			depends := !c.isAlikeBeside(&column.Type)
-			anyDepends = anyDepends || depends
+			isMatch := matches(&column.Type)
+			anyMatches = anyMatches || isMatch
 			if strings.EqualFold(column.Name, c.Column) {
-				isNamed, namedDepends = true, namedDepends || depends
+				isNamed, namedMatches = true, namedMatches || isMatch
 			}
 		}
 	}
-	return namedDepends || !isNamed && anyDepends
+	return namedMatches || !isNamed && anyMatches
 }
 
 // isAlikeBeside reports whether the variable and its literal are known to compare alike with a
 // column of type t.
 func (c Comparison) isAlikeBeside(t *catalog.Type) bool {
-	isAlone := c.within == nil
+	isAlone := c.Within == nil
 	hasKind := func(kinds ...value.Kind) bool { return slices.Contains(kinds, c.Kind) }
 	switch {
 	case isAlone && hasKind(value.KindNull, t.Kind):
@@ -63,7 +70,7 @@ func (c Comparison) isAlikeBeside(t *catalog.Type) bool {
 		return false
 	case t.Kind == value.KindDate, t.Kind == value.KindDateTime:
 		if !isAlone {
-			return props.ReturnsDate(c.within)
+			return props.ReturnsDate(c.Within)
 		}
 		// A server rejects a literal that is no date, but only warns of such a variable.
 		_, err := time.Parse(time.DateOnly, c.Text[:min(len(c.Text), len(time.DateOnly))])
@@ -72,8 +79,11 @@ func (c Comparison) isAlikeBeside(t *catalog.Type) bool {
 		// A server compares these columns with a string or a double as doubles, unless it converts.
 		isExact := hasKind(value.KindNull, value.KindInt, value.KindUint, value.KindDecimal)
 		if !isAlone {
-			_, isArithmetic := c.within.(*parse.Binary)
+			_, isArithmetic := c.Within.(*parse.Binary)
 			return isExact && isArithmetic
+		}
+		if hasKind(value.KindDate, value.KindDateTime, value.KindTime) {
+			return false
 		}
 		const exactDigits = 15
 		number, _ := strconv.ParseFloat(c.Text, 64) // 0 for other text
@@ -151,7 +161,7 @@ func Comparisons(stmt parse.Node, isVariable func(parse.Node) bool) map[parse.Sp
 					within = nil
 				}
 				for _, column := range columns {
-					found[at] = append(found[at], Comparison{Column: column, within: within})
+					found[at] = append(found[at], Comparison{Column: column, Within: within})
 				}
 			}
 		}

@@ -53,10 +53,10 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 	hasOneCollation := !s.MixesCollations && sharesCollation(s.Refs)
 	size := growingText{runner: r}
 	defer size.release()
-	compared := r.comparedVariables(s)
+	compared := comparedVariables(s)
 	for _, ref := range s.Refs {
 		d := env.load(ref.Variable)
-		isConverted := r.isConvertedAsLiteral(d, s.Tree, compared[ref.Span])
+		original := comparedValue{datum: d, tree: s.Tree, comparisons: compared[ref.Span]}
 		asJSON, err := r.jsonFunctionFor(d, s, ref, env)
 		if err != nil {
 			return nil, err
@@ -110,8 +110,8 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		default:
 			sql, err = r.hideString(d)
 		}
-		if isConverted {
-			sql = d.nonConstant(sql)
+		if err == nil {
+			sql, err = r.comparedSQL(original, sql)
 		}
 		if asJSON != "" {
 			sql = asJSON + "(" + sql + ", '$')"

@@ -11,18 +11,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
-// comparisons is rewrite.Comparisons, or nil on MariaDB, which converts a variable like a literal.
-func (r *Runner) comparisons(
-	tree parse.Statement, isVariable func(parse.Node) bool,
-) map[parse.Span][]rewrite.Comparison {
-	if r.mariaDB {
-		return nil
-	}
-	return rewrite.Comparisons(tree, isVariable)
-}
+// A server converts a literal to the type of the column that it is compared with, but not always
+// the variable or the function that the literal replaces; see rewrite.Comparison.
 
 // comparedVariables returns the comparisons of columns with the variables of s.
-func (r *Runner) comparedVariables(s *program.SQL) map[parse.Span][]rewrite.Comparison {
+func comparedVariables(s *program.SQL) map[parse.Span][]rewrite.Comparison {
 	if len(s.Refs) == 0 {
 		return nil
 	}
@@ -30,24 +23,66 @@ func (r *Runner) comparedVariables(s *program.SQL) map[parse.Span][]rewrite.Comp
 	for _, ref := range s.Refs {
 		isReference[ref.Span] = true
 	}
-	return r.comparisons(s.Tree, func(n parse.Node) bool { return isReference[n.Range()] })
+	return rewrite.Comparisons(s.Tree, func(n parse.Node) bool { return isReference[n.Range()] })
 }
 
-// nonConstant returns an expression that a server compares like a variable. sql is d's literal.
-func (d datum) nonConstant(sql string) string {
-	if d.typ.Kind == value.KindYear { // beside a date it is the start of the year, and no number
-		sql = "CAST(" + sql + " AS YEAR)"
-	}
-	return props.NonConstant(sql)
+// comparedValue is the value of a variable or a function, with its comparisons in a statement.
+type comparedValue struct {
+	datum
+	tree        parse.Statement
+	comparisons []rewrite.Comparison
+	// varies is true for the result of a function that is not declared DETERMINISTIC, or whose
+	// arguments depend on the row.
+	varies bool
 }
 
-// isConvertedAsLiteral reports whether a server would convert the literal for d to the type of a
-// column in one of its comparisons, and so get another result than for a variable.
-func (r *Runner) isConvertedAsLiteral(d datum, tree parse.Statement, comparisons []rewrite.Comparison) bool {
-	if len(comparisons) == 0 || d.typ == nil {
-		return false
+// comparedSQL returns an expression that a server compares as it would compare the original of v.
+// sql is the literal for v, and is returned unchanged wherever it has the same effect.
+func (r *Runner) comparedSQL(v comparedValue, sql string) (string, error) {
+	if len(v.comparisons) == 0 || v.typ == nil {
+		return sql, nil
 	}
-	var tables []*catalog.Table
+	tables := r.tablesOf(v.tree)
+	dependsOnLiteral := slices.ContainsFunc(v.comparisons, func(c rewrite.Comparison) bool {
+		c.Kind, c.Text = v.typ.Kind, string(v.data)
+		if v.isNull() {
+			c.Kind = value.KindNull
+		}
+		return c.DependsOnLiteral(tables)
+	})
+	if !dependsOnLiteral {
+		return sql, nil
+	}
+	// Beside a date, a YEAR is the start of that year and not a number.
+	if v.typ.Kind == value.KindYear {
+		meetsDate := slices.ContainsFunc(v.comparisons, func(c rewrite.Comparison) bool {
+			choices, _ := resultsOf(c.Within)
+			return (c.Within == nil || choices != nil) && c.MayMeet(tables, isTemporal)
+		})
+		switch {
+		case !r.mariaDB:
+			sql = "CAST(" + sql + " AS YEAR)"
+		case meetsDate: // MariaDB has no such cast
+			return "", refuse("a YEAR that is compared with a date or time column")
+		}
+	}
+	switch {
+	case v.varies:
+		sql = "IF(RAND(0) < 1, " + sql + ", NULL)"
+		// Beside a date, MySQL takes a string that is no date for a zero date if a function returns
+		// it, and for NULL if IF or CASE chooses it.
+		if isString := v.typ.Kind == value.KindString || v.typ.Kind == value.KindBytes; isString {
+			sql = "CONCAT(" + sql + ")"
+		}
+		return sql, nil
+	case r.mariaDB:
+		return sql, nil
+	}
+	return props.NonConstant(sql), nil
+}
+
+// tablesOf returns the definitions of a statement's tables, with nil for one that may be temporary.
+func (r *Runner) tablesOf(tree parse.Statement) (tables []*catalog.Table) {
 	parse.Walk(tree, func(n parse.Node) bool {
 		if ref, ok := n.(*parse.TableRef); ok {
 			// The catalog lacks temporary tables. Any other name that it lacks is a WITH query.
@@ -57,11 +92,5 @@ func (r *Runner) isConvertedAsLiteral(d datum, tree parse.Statement, comparisons
 		}
 		return true
 	})
-	return slices.ContainsFunc(comparisons, func(c rewrite.Comparison) bool {
-		c.Kind, c.Text = d.typ.Kind, string(d.data)
-		if d.isNull() {
-			c.Kind = value.KindNull
-		}
-		return c.DependsOnLiteral(tables)
-	})
+	return tables
 }

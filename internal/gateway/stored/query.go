@@ -329,15 +329,20 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 		d = c.inContext(d, c.sql, at, !isRead)
 		return c.withDateType(d, place{sql: c.sql, at: at, use: use, showsItems: !isRead})
 	}
+	compared := comparedValue{
+		tree: c.sql.Tree, comparisons: rewrite.Comparisons(c.sql.Tree, c.isCall)[at],
+		varies: !s.isConstant || !s.function.Def.Deterministic,
+	}
 	if d, isKnown := s.results[""]; isKnown && s.isConstant {
 		if d, err = inPlace(d); err != nil {
 			return "", err
 		}
 		sql, err := c.resultSQL(s, d, use)
-		if c.isConvertedAsLiteral(d, c.sql.Tree, c.comparisons(c.sql.Tree, c.isCall)[at]) {
-			sql = d.nonConstant(sql)
+		if err != nil {
+			return "", err
 		}
-		return sql, err
+		compared.datum = d
+		return c.comparedSQL(compared, sql)
 	}
 	key := "''"
 	if !s.isConstant && err == nil {
@@ -367,7 +372,9 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 		}
 		sql.WriteString(" WHEN '" + known + "' THEN " + result)
 	}
-	return sql.String() + " ELSE " + miss + " END", nil
+	// The empty text stands for all the results. It is neither a date nor a year.
+	compared.datum = datum{typ: &s.function.Def.Returns, data: []byte{}}
+	return c.comparedSQL(compared, sql.String()+" ELSE "+miss+" END")
 }
 
 // nullSQL is resultSQL for NULL.

@@ -91,7 +91,6 @@ var trailingZeros = regexp.MustCompile(`\.0*$|(\.\d*[1-9])0*$`)
 var knownDifferences = map[string][]string{
 	// Numbers that the other operand's type cannot hold.
 	"CAST(? AS SIGNED)": {"s:18446744073709551615"},
-	"big = ?":           {"d:9007199254740992"},
 	"y > ?":             {"s:9007199254740993", "s:18446744073709551615"},
 	// The same number with other digits.
 	"?":                                  {"f:0.1"},

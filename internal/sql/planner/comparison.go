@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -56,7 +57,7 @@ func (a *analysis) convertsConstants(
 	case hasYear:
 		return !all(others, a.isSafeBesideYear)
 	}
-	return hasLongNumber && isMySQL && slices.ContainsFunc(others, a.mayExceedDouble)
+	return hasLongNumber && slices.ContainsFunc(others, a.changesBesideLongNumber)
 }
 
 // mayBeConstant reports whether e reads no variable, and no column apart from those of its
@@ -121,11 +122,11 @@ func (a *analysis) isTimeOrNull(e parse.Expr) bool {
 func (a *analysis) isSafeBesideYear(e parse.Expr) bool {
 	switch x := e.(type) {
 	case *parse.Literal:
-		isNumberOrString := x.Kind == parse.LitInt || x.Kind == parse.LitString
-		if !isNumberOrString {
+		text := a.decidingText(x)
+		isIntegerOrString := x.Kind == parse.LitInt || x.Kind == parse.LitString
+		if !isIntegerOrString {
 			return x.Kind == parse.LitNull
 		}
-		text := a.decidingText(x)
 		isZeroString := x.Kind == parse.LitString && len(text) < len("0000") // it means 2000
 		return !props.IsShortYear(text) && !isZeroString
 	case *parse.FuncCall:
@@ -139,21 +140,23 @@ func isClock(e parse.Expr) bool {
 	return ok && len(call.Args) == 0 && props.ReturnsDate(call)
 }
 
-// mayExceedDouble reports whether e is a constant string or double, and may have more digits than a
-// double keeps. MySQL compares that exactly with a column, but as a double with another constant.
-func (a *analysis) mayExceedDouble(e parse.Expr) bool {
+// changesBesideLongNumber reports whether e is a constant date, or a string or double that may have
+// more digits than a double keeps. A server compares those exactly with a BIGINT or DECIMAL column,
+// but as dates or doubles with another constant.
+func (a *analysis) changesBesideLongNumber(e parse.Expr) bool {
 	if !mayBeConstant(e) {
 		return false
 	}
-	found := false
+	whole, _ := e.(*parse.Literal)
+	found := props.ReturnsDate(e) || whole != nil && whole.Kind == parse.LitTemporal
 	parse.Walk(e, func(n parse.Node) bool {
-		literal, ok := n.(*parse.Literal)
-		if ok && (literal.Kind == parse.LitString || literal.Kind == parse.LitFloat) {
+		if literal, ok := n.(*parse.Literal); ok {
 			const exactDigits = 15
-			text := a.decidingText(literal)
+			text := a.decidingText(literal) // an integer has the fingerprint of a double
 			number, err := strconv.ParseFloat(text, 64)
 			isLongString := err == nil && literal.Kind == parse.LitString && len(text) > exactDigits
-			found = found || isLongString || math.Abs(number) >= math.Pow10(exactDigits)
+			isLargeDouble := math.Abs(number) >= math.Pow10(exactDigits) && strings.ContainsAny(text, "eE")
+			found = found || isLongString || isLargeDouble
 		}
 		_, isQuery := n.(parse.Query)
 		return !isQuery
