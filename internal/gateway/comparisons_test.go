@@ -32,7 +32,8 @@ var comparedValues = map[string][]string{
 	"BIGINT":       {"9007199254740993"},
 	"DOUBLE":       {"20e0", "9007199254740992e0"},
 	"DECIMAL(6,1)": {"20.0", "2020.4"},
-	"VARCHAR(30)":  {"'0'", "'20'", "'2020'", "'10:00'", "'2020-01-01'", "'2020-1-1'", "'9007199254740993'"},
+	"VARCHAR(30)":  {"'0'", "'20'", "'2020'", "'10:00'", "'2020-01-01'", "'2020-1-1'", "'2020-02-31'"},
+	"CHAR(20)":     {"'9007199254740991'", "'9007199254740993'"},
 	"DATE":         {"DATE'2020-01-01'"},
 	"TIME":         {"TIME'10:00:00'"},
 	"DATETIME":     {"TIMESTAMP'2020-01-01 10:00:00'"},
@@ -65,11 +66,19 @@ var valueScripts = map[string]string{
 	"local variable": "DROP PROCEDURE IF EXISTS p\n" +
 		"CREATE PROCEDURE p(x $t) SELECT [$c; x], $c = COALESCE(x, NULL), ($c, 1) = (x, 1) FROM source ORDER BY id\n" +
 		"CALL p($v)",
+	"local variable in a filter": "DROP PROCEDURE IF EXISTS p\n" +
+		"CREATE PROCEDURE p(x $t) SELECT id FROM source WHERE $c <= x ORDER BY id\nCALL p($v)",
+	"variable beside an alias": "SET @v = $v\nSELECT [n; @v] FROM (SELECT id, $c AS n FROM source) d ORDER BY id",
+	"variable beside a temporary table": "SET @v = $v\nDROP TEMPORARY TABLE IF EXISTS copied\n" +
+		"CREATE TEMPORARY TABLE copied SELECT id, $c AS n FROM source\n" +
+		"SELECT id FROM copied c JOIN target USING (id) WHERE c.n <= @v ORDER BY id",
 	"function": functionScript,
 	"function of each row": strings.NewReplacer("f() RETURNS", "f(i INT) RETURNS", "f()", "f(id)").
 		Replace(functionScript),
 	"deterministic function": strings.Replace(functionScript, "READS SQL DATA", "DETERMINISTIC", 1),
 	// MySQL has bugs with a list of TIME parameters, and with a number above 65535 beside a YEAR.
+	"parameter in a filter": "SET @v = $v\nPREPARE q FROM 'SELECT id FROM source WHERE big = ? ORDER BY id'\n" +
+		"EXECUTE q USING @v",
 	"parameter": "SET @v = $v\nPREPARE q FROM 'SELECT $c = ?, NULLIF($c, ?) IS NULL FROM source ORDER BY id'\n" +
 		"EXECUTE q USING @v, @v",
 }

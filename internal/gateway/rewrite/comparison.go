@@ -1,6 +1,7 @@
 package rewrite
 
 import (
+	"cmp"
 	"encoding/hex"
 	"math"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
 // MySQL converts a constant to the type of the column that it is compared with, but leaves a
@@ -22,6 +24,7 @@ import (
 // Comparison is a variable that a statement compares with a column, alone or within an expression.
 type Comparison struct {
 	Column string     // the name without its table, or "" for any column
+	Table  string     // the table that qualifies the column, or "" if the statement names none
 	Kind   value.Kind // of the variable's value, or KindNull for NULL
 	Text   string     // that value, as a server prints it
 	// Within is the compared expression, or nil if that is the variable itself.
@@ -39,6 +42,10 @@ func (c Comparison) DependsOnLiteral(tables []*catalog.Table) bool {
 // which may stand for any of their columns.
 func (c Comparison) MayMeet(tables []*catalog.Table, matches func(*catalog.Type) bool) bool {
 	var isNamed, namedMatches, anyMatches bool
+	isOwner := func(t *catalog.Table) bool { return t != nil && t.Name == c.Table }
+	if c.Table != "" && slices.Contains(tables, nil) && !slices.ContainsFunc(tables, isOwner) {
+		return true
+	}
 	for _, table := range tables {
 		if table == nil {
 			anyMatches = true
@@ -54,6 +61,14 @@ func (c Comparison) MayMeet(tables []*catalog.Table, matches func(*catalog.Type)
 		}
 	}
 	return namedMatches || !isNamed && anyMatches
+}
+
+// Meets is like MayMeet, but is false for a column that tables lack.
+func (c Comparison) Meets(tables []*catalog.Table, matches func(*catalog.Type) bool) bool {
+	return slices.ContainsFunc(tables, func(table *catalog.Table) bool {
+		column := table.Column(c.Column)
+		return column != nil && (c.Table == "" || c.Table == table.Name) && matches(&column.Type)
+	})
 }
 
 // isAlikeBeside reports whether the variable and its literal are known to compare alike with a
@@ -85,12 +100,21 @@ func (c Comparison) isAlikeBeside(t *catalog.Type) bool {
 		if hasKind(value.KindDate, value.KindDateTime, value.KindTime) {
 			return false
 		}
-		const exactDigits = 15
-		number, _ := strconv.ParseFloat(c.Text, 64) // 0 for other text
-		hasFewDigits := c.Kind == value.KindDouble || len(c.Text) <= exactDigits
-		return isExact || hasFewDigits && math.Abs(number) < math.Pow10(exactDigits)
+		return isExact || c.isExactAsDouble(t)
 	}
 	return true
+}
+
+// isExactAsDouble reports whether the value equals as a double only the values of t that it equals
+// exactly.
+func (c Comparison) isExactAsDouble(t *catalog.Type) bool {
+	const exactDigits, exactIntegers = 15, 1 << 53
+	if n, err := strconv.ParseInt(c.Text, 10, 64); err == nil && t.Scale == 0 {
+		return -exactIntegers < n && n < exactIntegers
+	}
+	number, _ := strconv.ParseFloat(c.Text, 64) // 0 for other text
+	hasFewDigits := c.Kind == value.KindDouble || len(c.Text) <= exactDigits
+	return hasFewDigits && math.Abs(number) < math.Pow10(exactDigits)
 }
 
 // withLiteral returns c with the value of a user variable, as Values.UserVars has it.
@@ -139,20 +163,20 @@ func (w *rewriter) isConvertedAsLiteral(x *parse.Variable, literal string) (isCo
 // which isVariable is true. The caller must fill in Kind and Text.
 func Comparisons(stmt parse.Node, isVariable func(parse.Node) bool) map[parse.Span][]Comparison {
 	found := map[parse.Span][]Comparison{}
+	names := aliasesOf(stmt)
 	parse.Walk(stmt, func(n parse.Node) bool {
-		var columns []string
+		var columns []Comparison
 		var others []parse.Expr
 		for _, operand := range valuesOf(comparedOperands(n)) {
 			if column, ok := operand.(*parse.ColumnRef); ok && !isVariable(column) {
-				columns = append(columns, column.Name.Name)
+				columns = append(columns, names.resolve(column)...)
 			} else {
 				others = append(others, operand)
 			}
 		}
 		// Otherwise a long list of columns and variables would take quadratic time.
-		const maxColumns = 16
 		if len(columns) > maxColumns {
-			columns = []string{""}
+			columns = []Comparison{{}}
 		}
 		for i := 0; len(columns) > 0 && i < len(others); i++ {
 			for _, variable := range variablesOfConstant(others[i], isVariable) {
@@ -161,13 +185,70 @@ func Comparisons(stmt parse.Node, isVariable func(parse.Node) bool) map[parse.Sp
 					within = nil
 				}
 				for _, column := range columns {
-					found[at] = append(found[at], Comparison{Column: column, Within: within})
+					column.Within = within
+					found[at] = append(found[at], column)
 				}
 			}
 		}
 		return true
 	})
 	return found
+}
+
+// A comparison with more than maxColumns columns counts as one with any column.
+const maxColumns = 16
+
+// aliases has what the names in a statement may stand for, without regard to their scopes.
+type aliases struct {
+	tables  map[string]string   // the table of each qualifier
+	columns map[string][]string // by alias in lower case; "" is any column
+}
+
+func aliasesOf(stmt parse.Node) aliases {
+	a := aliases{tables: map[string]string{}, columns: map[string][]string{}}
+	addColumn := func(alias parse.Ident, column string) {
+		if key := strings.ToLower(alias.Name); key != "" && !strings.EqualFold(key, column) {
+			a.columns[key] = append(a.columns[key], column)
+		}
+	}
+	parse.Walk(stmt, func(n parse.Node) bool {
+		var listed []parse.Ident
+		switch x := n.(type) {
+		case *parse.TableRef:
+			a.tables[cmp.Or(x.Alias.Name, x.Table.Name.Name)] = x.Table.Name.Name
+		case *parse.Derived:
+			listed = x.Columns
+		case *parse.SelectStmt:
+			for _, item := range x.Items {
+				if column, ok := semantics.Unparen(item.Expr).(*parse.ColumnRef); ok {
+					addColumn(item.Alias, column.Name.Name)
+				}
+			}
+		}
+		if with := semantics.WithOf(n); with != nil {
+			for _, cte := range with.CTEs {
+				listed = slices.Concat(listed, cte.Columns)
+			}
+		}
+		for _, alias := range listed {
+			addColumn(alias, "")
+		}
+		return true
+	})
+	return a
+}
+
+// resolve returns the columns of tables that ref may stand for.
+func (a aliases) resolve(ref *parse.ColumnRef) []Comparison {
+	columns := []Comparison{{Column: ref.Name.Name, Table: a.tables[ref.Table.Name.Name]}}
+	for i := 0; i < len(columns) && len(columns) <= maxColumns; i++ {
+		for _, name := range a.columns[strings.ToLower(columns[i].Column)] {
+			if column := (Comparison{Column: name}); !slices.Contains(columns, column) {
+				columns = append(columns, column)
+			}
+		}
+	}
+	return columns
 }
 
 // variablesOfConstant returns the variables in e, or nil if e reads a column and so is no constant

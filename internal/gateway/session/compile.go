@@ -174,7 +174,7 @@ func (s *Session) planWithVariables(q *query) (err error) {
 	}
 	changesComparison := false
 	if len(q.uses.Comparisons) > 0 && !needsAllValues {
-		q.values.Tables = knownTables(s.meta.WithLoadedCatalog(q.snap).Catalog, p.Tables)
+		q.values.Tables = s.definitionsOf(s.meta.WithLoadedCatalog(q.snap).Catalog, p.Tables)
 		changesComparison = slices.ContainsFunc(q.uses.Comparisons, func(c rewrite.Comparison) bool {
 			return c.DependsOnLiteral(q.values.Tables)
 		})
@@ -246,11 +246,16 @@ func hasCollation(c *catalog.Catalog, tables []string) func(column, collation st
 	}
 }
 
-// knownTables returns the definitions that the catalog has for the given plan.Plan.Tables.
-func knownTables(c *catalog.Catalog, names []string) (tables []*catalog.Table) {
+// definitionsOf returns the definitions of the given plan.Plan.Tables, with nil for one that may be
+// temporary.
+func (s *Session) definitionsOf(c *catalog.Catalog, names []string) (tables []*catalog.Table) {
 	for _, name := range names {
 		database, table, _ := strings.Cut(name, ".")
-		if def := c.Table(database, table); def != nil {
+		def := c.Table(database, table)
+		switch {
+		case s.temporary.names.index(database, table) >= 0:
+			tables = append(tables, nil)
+		case def != nil || s.back.Tx.HasCreatedTemporary():
 			tables = append(tables, def)
 		}
 	}

@@ -33,6 +33,11 @@ func (h codeHost) CheckTriggerRegistered(database, table string, trigger *catalo
 	})
 }
 
+// HasNamedTemporary implements stored.Session.
+func (h codeHost) HasNamedTemporary(database, table string) bool {
+	return h.s.temporary.names.index(database, table) >= 0
+}
+
 // confinePlan must be called for each plan of a step.
 func (h codeHost) confinePlan(p *plan.Plan) error {
 	snap := h.s.meta.WithLoadedCatalog(h.s.back.Route.Snapshot())

@@ -56,7 +56,7 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 	compared := comparedVariables(s)
 	for _, ref := range s.Refs {
 		d := env.load(ref.Variable)
-		original := comparedValue{datum: d, tree: s.Tree, comparisons: compared[ref.Span]}
+		original := comparedValue{datum: d, tree: s.Tree, comparisons: compared[ref.Span], variable: ref.Span}
 		asJSON, err := r.jsonFunctionFor(d, s, ref, env)
 		if err != nil {
 			return nil, err
@@ -97,13 +97,13 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		}
 		// MySQL negates a large constant as a DECIMAL, but overflows for a variable.
 		if !r.mariaDB && overflowsIfNegated(d) && isNegated(s.Tree, ref.Span) {
-			sql = "IF(RAND(0) < 1, " + sql + ", NULL)"
+			sql = props.Varying(sql)
 		}
 		switch {
 		case err == nil && r.mayBeInvalidTime(d, s, ref):
 			sql, err = r.hideString(d)
 		case r.comparesAsDecimal(s, ref):
-			sql = "IF(RAND(0) < 1, " + sql + ", NULL)"
+			sql = props.Varying(sql)
 		case err != nil || isExact:
 		case hasOneCollation:
 			sql = d.collatedSQL()
@@ -247,7 +247,7 @@ func deferTimeChecks(edits *parse.Edits, s *program.SQL) {
 			isInside := func(ref program.Ref) bool { return ref.Start > at.Start && ref.End < at.End }
 			results, _ := resultsOf(semantics.Unparen(side))
 			if meetsTime && results != nil && slices.ContainsFunc(s.Refs, isInside) {
-				edits.Insert(at.Start, " IF(RAND(0) < 1, ")
+				edits.Insert(at.Start, " IF("+props.AlwaysTrue+", ")
 				edits.Insert(at.End, ", NULL)")
 			}
 		}

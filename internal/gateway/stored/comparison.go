@@ -1,7 +1,11 @@
 package stored
 
 import (
+	"math"
+	"regexp"
 	"slices"
+	"strconv"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -31,6 +35,8 @@ type comparedValue struct {
 	datum
 	tree        parse.Statement
 	comparisons []rewrite.Comparison
+	// variable is the place of the value if it is a variable's.
+	variable parse.Span
 	// varies is true for the result of a function that is not declared DETERMINISTIC, or whose
 	// arguments depend on the row.
 	varies bool
@@ -53,22 +59,33 @@ func (r *Runner) comparedSQL(v comparedValue, sql string) (string, error) {
 	if !dependsOnLiteral {
 		return sql, nil
 	}
+	if !r.mariaDB {
+		if isLikeLiteral, err := v.isConvertedInFilter(tables); isLikeLiteral || err != nil {
+			return sql, err
+		}
+	}
+	meets := func(matches func(*catalog.Type) bool) bool {
+		return slices.ContainsFunc(v.comparisons, func(c rewrite.Comparison) bool {
+			choices, _ := resultsOf(c.Within)
+			return (c.Within == nil || choices != nil) && c.MayMeet(tables, matches)
+		})
+	}
+	// MySQL accepts such a day from a local variable in a filter, but from no other expression.
+	if !r.mariaDB && isPastEndOfMonth(v.data) && meets(hasDate) {
+		return "", refuse("a day after the end of its month that is compared with a date column")
+	}
 	// Beside a date, a YEAR is the start of that year and not a number.
 	if v.typ.Kind == value.KindYear {
-		meetsDate := slices.ContainsFunc(v.comparisons, func(c rewrite.Comparison) bool {
-			choices, _ := resultsOf(c.Within)
-			return (c.Within == nil || choices != nil) && c.MayMeet(tables, isTemporal)
-		})
 		switch {
 		case !r.mariaDB:
 			sql = "CAST(" + sql + " AS YEAR)"
-		case meetsDate: // MariaDB has no such cast
+		case meets(isTemporal): // MariaDB has no such cast
 			return "", refuse("a YEAR that is compared with a date or time column")
 		}
 	}
 	switch {
 	case v.varies:
-		sql = "IF(RAND(0) < 1, " + sql + ", NULL)"
+		sql = props.Varying(sql)
 		// Beside a date, MySQL takes a string that is no date for a zero date if a function returns
 		// it, and for NULL if IF or CASE chooses it.
 		if isString := v.typ.Kind == value.KindString || v.typ.Kind == value.KindBytes; isString {
@@ -81,12 +98,63 @@ func (r *Runner) comparedSQL(v comparedValue, sql string) (string, error) {
 	return props.NonConstant(sql), nil
 }
 
+// isConvertedInFilter reports whether MySQL converts v as it would a literal, because it is one of
+// props.FilterOperands. The error is for the conversions that no literal reproduces.
+func (v comparedValue) isConvertedInFilter(tables []*catalog.Table) (bool, error) {
+	isVariable := func(e parse.Expr) bool { return e.Range() == v.variable }
+	if !slices.ContainsFunc(props.FilterOperands(v.tree), isVariable) {
+		return false, nil
+	}
+	meets := func(matches func(*catalog.Type) bool) bool {
+		return slices.ContainsFunc(v.comparisons, func(c rewrite.Comparison) bool { return c.Meets(tables, matches) })
+	}
+	meetsLongNumber := meets(func(t *catalog.Type) bool { return t.Base == "bigint" || t.Kind == value.KindDecimal })
+	const exactIntegers = 1 << 53
+	number, _ := strconv.ParseFloat(string(v.data), 64) // 0 for other text
+	switch v.typ.Kind {
+	case value.KindTime:
+		if meets(hasDate) {
+			return false, refuse("a TIME variable that a filter compares with a date column")
+		}
+	case value.KindString, value.KindBytes: // the server rounds it to a double, and so finds other rows
+		if meetsLongNumber && math.Abs(number) >= exactIntegers {
+			return false, refuse("a string variable with a number beyond 2^53 that a filter compares with a number")
+		}
+	case value.KindFloat, value.KindDouble:
+		return meetsLongNumber, nil
+	}
+	return false, nil
+}
+
+// lateDay matches the year, month and day of a text that names one of a month's last days. A time
+// may follow.
+var lateDay = regexp.MustCompile(
+	`^\s*(\d{4}|\d{2})[[:punct:]]*(0?[2469]|11)[[:punct:]]*(29|30|31)(?:\d{6}|\D[\d\s[:punct:]]{0,20})?$`)
+
+// isPastEndOfMonth reports whether text is a date such as 2024-02-31.
+func isPastEndOfMonth(text []byte) bool {
+	parts := lateDay.FindSubmatch(text)
+	if parts == nil {
+		return false
+	}
+	var numbers [3]int
+	for i := range numbers {
+		numbers[i], _ = strconv.Atoi(string(parts[i+1]))
+	}
+	year, month, day := numbers[0], time.Month(numbers[1]), numbers[2]
+	return time.Date(year, month, day, 0, 0, 0, 0, time.UTC).Month() != month
+}
+
 // tablesOf returns the definitions of a statement's tables, with nil for one that may be temporary.
 func (r *Runner) tablesOf(tree parse.Statement) (tables []*catalog.Table) {
 	parse.Walk(tree, func(n parse.Node) bool {
 		if ref, ok := n.(*parse.TableRef); ok {
 			// The catalog lacks temporary tables. Any other name that it lacks is a WITH query.
-			if def := r.tableNamed(ref.Table); def != nil || r.back.Tx.HasCreatedTemporary() {
+			def := r.tableNamed(ref.Table)
+			switch {
+			case r.session.HasNamedTemporary(r.databaseOf(ref.Table), ref.Table.Name.Name):
+				tables = append(tables, nil)
+			case def != nil || r.back.Tx.HasCreatedTemporary():
 				tables = append(tables, def)
 			}
 		}

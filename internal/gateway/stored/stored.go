@@ -48,6 +48,8 @@ type Session interface {
 	CheckRegistered(database string, procedure *catalog.Routine) error
 	// CheckTriggerRegistered is coderegistry.Registry.CheckTrigger.
 	CheckTriggerRegistered(database, table string, trigger *catalog.Trigger) error
+	// HasNamedTemporary reports whether the session may have given that name to a temporary table.
+	HasNamedTemporary(database, table string) bool
 	// UseDatabase changes the default database until restore is called.
 	UseDatabase(name string) (restore func())
 	// Catalog returns a catalog that has a database, if that exists.

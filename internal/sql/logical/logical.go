@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -537,6 +538,8 @@ func (t *Tree) inspect(unit *semantics.Unit, root parse.Node) (out traits) {
 			if !x.System {
 				out.effect = Serial
 			}
+		case *parse.Binary: // the RAND in that condition cannot affect its result
+			return !props.IsAlwaysTrue(x)
 		case *parse.FuncCall:
 			out.effect = max(out.effect, t.ctx.EffectOfCall(x))
 			out.scoped = out.scoped || x.Over != nil || x.Name == "GROUPING"

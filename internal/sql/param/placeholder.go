@@ -9,6 +9,7 @@ package param
 import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // Placeholder describes the context of one parameter. The zero value is a context that accepts only
@@ -22,7 +23,9 @@ type Placeholder struct {
 	mayBeNumeric bool
 	// isInsertedItem is true if it is a whole select item of INSERT ... SELECT.
 	isInsertedItem bool
-	column         columnRole
+	// isFilterOperand is true if it is one of props.FilterOperands.
+	isFilterOperand bool
+	column          columnRole
 }
 
 // use is what a statement does with a parameter.
@@ -118,6 +121,11 @@ func Placeholders(
 	// The tree omits some clauses, such as window frames. They accept only literals, so their
 	// placeholders keep the zero use.
 	parse.Walk(stmt, f.visit)
+	for _, operand := range props.FilterOperands(stmt) {
+		if x, ok := operand.(*parse.Param); ok && x.Index < n {
+			f.list[x.Index].isFilterOperand = true
+		}
+	}
 	return f.list
 }
 

@@ -114,7 +114,8 @@ func isConvertedAsLiteral(sent Value, p Placeholder) bool {
 		return (v.kind.isNumber() || v.kind.isString()) && props.IsShortYear(string(v.data))
 	}
 	f, _ := parseDouble(string(v.data))
-	return p.derived.isInteger() && v.kind == double && math.Abs(f) >= maxPlainDouble
+	isLargeDouble := v.kind == double && math.Abs(f) >= maxPlainDouble
+	return p.derived.isInteger() && isLargeDouble && !p.isFilterOperand
 }
 
 // mayStoreNumber reports whether p can be the value of a numeric column. Any other column converts
