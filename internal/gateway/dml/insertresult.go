@@ -8,6 +8,7 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
@@ -153,7 +154,48 @@ func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, 
 		ins.noteInsertID(rows, parts[slices.IndexFunc(parts, hasLastRow)].ok)
 	}
 	allNew = ins.addResponses(parts)
+	for i := 0; allNew && i < len(parts); i++ {
+		if allNew, err = ins.confirmInserted(ctx, parts[i]); err != nil {
+			return false, err
+		}
+	}
 	return allNew, ins.sendCopies(ctx, rows)
+}
+
+// confirmInserted reports whether the rows of part that have generated values exist, after a
+// response that counts each row as inserted; see plan.Upsert.HidesDuplicates. The client must not
+// get the value of a duplicate as its insert ID, because no row has it.
+func (ins *inserter) confirmInserted(ctx context.Context, part *shardInsert) (bool, error) {
+	if ins.op.Upsert == nil || !ins.op.Upsert.HidesDuplicates {
+		return true, nil
+	}
+	var generated []string
+	for _, row := range part.rows {
+		if row.generated != 0 {
+			generated = append(generated, strconv.FormatUint(row.generated, 10))
+		}
+	}
+	if len(generated) == 0 {
+		return true, nil
+	}
+	// The insert ID of one row is its own, or that of the existing row that it has met.
+	if len(part.rows) == 1 && part.ok.InsertID != 0 {
+		isOwn := part.ok.InsertID == part.rows[0].generated
+		reportsRow := ins.session.HasInfoStrings() && !ins.setsInsertID
+		if isOwn || reportsRow {
+			return isOwn, nil
+		}
+	}
+	// A read without locks could be older than the rows.
+	sql := fmt.Appendf(nil, "SELECT 1 FROM %s WHERE %s IN (%s) FOR UPDATE",
+		value.Ident(ins.table.Name), value.Ident(ins.auto.column), strings.Join(generated, ", "))
+	found := 0
+	query := exec.Query{SQL: sql, Lock: true, Internal: true}
+	err := exec.ForEachRow(ctx, ins.session, part.shard, query, func([][]byte) error {
+		found++
+		return nil
+	})
+	return found >= len(generated), err
 }
 
 // restoreInsertID gives the response to a definer's upsert the insert ID that foundUnchanged needs.

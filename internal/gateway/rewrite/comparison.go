@@ -67,7 +67,10 @@ func (c Comparison) MayMeet(tables []*catalog.Table, matches func(*catalog.Type)
 func (c Comparison) Meets(tables []*catalog.Table, matches func(*catalog.Type) bool) bool {
 	return slices.ContainsFunc(tables, func(table *catalog.Table) bool {
 		column := table.Column(c.Column)
-		return column != nil && (c.Table == "" || c.Table == table.Name) && matches(&column.Type)
+		if column == nil {
+			return false
+		}
+		return (c.Table == "" || c.Table == table.Name) && matches(&column.Type)
 	})
 }
 

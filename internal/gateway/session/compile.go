@@ -174,7 +174,7 @@ func (s *Session) planWithVariables(q *query) (err error) {
 	}
 	changesComparison := false
 	if len(q.uses.Comparisons) > 0 && !needsAllValues {
-		q.values.Tables = s.definitionsOf(s.meta.WithLoadedCatalog(q.snap).Catalog, p.Tables)
+		q.values.Tables = s.temporary.definitionsOf(s.meta.WithLoadedCatalog(q.snap).Catalog, p.Tables)
 		changesComparison = slices.ContainsFunc(q.uses.Comparisons, func(c rewrite.Comparison) bool {
 			return c.DependsOnLiteral(q.values.Tables)
 		})
@@ -244,22 +244,6 @@ func hasCollation(c *catalog.Catalog, tables []string) func(column, collation st
 			return !prevails || strings.HasSuffix(collation, "_bin")
 		})
 	}
-}
-
-// definitionsOf returns the definitions of the given plan.Plan.Tables, with nil for one that may be
-// temporary.
-func (s *Session) definitionsOf(c *catalog.Catalog, names []string) (tables []*catalog.Table) {
-	for _, name := range names {
-		database, table, _ := strings.Cut(name, ".")
-		def := c.Table(database, table)
-		switch {
-		case s.temporary.names.index(database, table) >= 0:
-			tables = append(tables, nil)
-		case def != nil || s.back.Tx.HasCreatedTemporary():
-			tables = append(tables, def)
-		}
-	}
-	return tables
 }
 
 // buildPlan plans a parsed statement, and records in the plan which privileges it needs. The caller

@@ -92,6 +92,22 @@ func (tt *temporaryTables) noteChanges(q *query) {
 	}
 }
 
+// definitionsOf returns the definitions of the given plan.Plan.Tables, with nil for one that may be
+// temporary.
+func (tt *temporaryTables) definitionsOf(c *catalog.Catalog, names []string) (tables []*catalog.Table) {
+	for _, name := range names {
+		database, table, _ := strings.Cut(name, ".")
+		def := c.Table(database, table)
+		switch {
+		case tt.names.index(database, table) >= 0:
+			tables = append(tables, nil)
+		case def != nil || tt.back.Tx.HasCreatedTemporary():
+			tables = append(tables, def)
+		}
+	}
+	return tables
+}
+
 // forPlanning returns plan.Env.Temporary for a statement. It may query the session's
 // connections.
 func (tt *temporaryTables) forPlanning(stmt parse.Statement, env plan.Env) (tables []catalog.Temporary, _ error) {

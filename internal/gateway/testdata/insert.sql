@@ -103,6 +103,15 @@ INSERT INTO t (name, value) VALUES ('c', '') ON DUPLICATE KEY UPDATE k = LAST_IN
 @mariadb INSERT INTO t (name, value) VALUES ('c', '9'), ('e', '') ON DUPLICATE KEY UPDATE value = 8 RETURNING *
 @mariadb INSERT IGNORE INTO t (name, value) VALUES ('c', '9'), ('f', '') RETURNING *
 @mariadb INSERT INTO t (name, value) VALUES ('g', '9'), ('g', ''), ('h', '') ON DUPLICATE KEY UPDATE value = 8 RETURNING *
+# A server counts a row as inserted if NULL replaces NULL in a column with a default.
+@table t (id BIGINT AUTO_INCREMENT, k INT NOT NULL, u INT, n INT DEFAULT 2, PRIMARY KEY (id, k), UNIQUE (k, u))
+INSERT INTO t (k, u, n) VALUES (1, 1, NULL)
+INSERT INTO t (k, u, n) VALUES (1, 1, NULL) ON DUPLICATE KEY UPDATE n = VALUES(n)
+INSERT INTO t (k, u, n) VALUES (1, 1, NULL) ON DUPLICATE KEY UPDATE n = NULL, id = LAST_INSERT_ID(id)
+INSERT INTO t (k, u, n) VALUES (1, 3, NULL), (1, 4, 1), (4, 2, 5) ON DUPLICATE KEY UPDATE n = VALUES(n)
+# The gateway does not count that row here. The error shows that a row has the insert ID.
+@gateway 0 INSERT INTO t (k, u, n) VALUES (1, 1, NULL), (1, 2, NULL), (4, 1, 5) ON DUPLICATE KEY UPDATE n = NULL
+@gateway 1062 INSERT INTO t (id, k) VALUES (LAST_INSERT_ID(), 1)
 @table t (k INT, a VARCHAR(20), b BLOB, f FLOAT, e ENUM('x','y'), d DATETIME, UNIQUE (a(3)), UNIQUE (b(2)), UNIQUE (f, e, d))
 INSERT INTO t VALUES (1, 'a|%def', x'00ff01', 1.1, 'y', '2020-01-01')
 INSERT INTO t (k, a) VALUES (4, 'A|%xyz')

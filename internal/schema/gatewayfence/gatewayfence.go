@@ -196,6 +196,8 @@ func (f Fence) require(ctx context.Context, changes []Change) error {
 		}
 	}()
 	each(ctx, servers, func(ctx context.Context, s *server) error { return s.open(ctx, f) })
+	// This is a step of its own, because the commits above can use up a timeout on a busy server.
+	each(ctx, servers, func(ctx context.Context, s *server) error { return s.findOld(ctx) })
 
 	isRedefinition := slices.ContainsFunc(changes, func(c Change) bool { return c.Redefined })
 	began := time.Now()

@@ -111,8 +111,8 @@ type server struct {
 
 func (s *server) path() string { return s.shard.GetKeyspace() + "/" + s.shard.GetName() }
 
-// open records the generations, and then lists the connections that may not have read them. It
-// fails on a server that is not writable yet, which may lack new index tables too.
+// open records the generations. It fails on a server that is not writable yet, which may lack new
+// index tables too.
 func (s *server) open(ctx context.Context, f Fence) (err error) {
 	if s.conn = f.Idle.take(ctx, s); s.conn == nil {
 		if s.conn, err = f.Dial(ctx, s.primary); err != nil {
@@ -124,6 +124,11 @@ func (s *server) open(ctx context.Context, f Fence) (err error) {
 			return err
 		}
 	}
+	return nil
+}
+
+// findOld lists the connections that may not have read the generations that open has recorded.
+func (s *server) findOld(ctx context.Context) error {
 	_, rows, err := s.conn.QueryAll(ctx, "SHOW GLOBAL STATUS LIKE 'Uptime'")
 	if err == nil && len(rows) != 1 {
 		err = fmt.Errorf("got %d rows, expected one", len(rows))

@@ -115,6 +115,9 @@ type Upsert struct {
 	Copied      []int
 	SetsCounter bool // the AUTO_INCREMENT column may change
 	ValuesCalls int  // uses of VALUES()
+	// HidesDuplicates is true if a server may count an unchanged duplicate like an inserted row. It
+	// does that when NULL replaces NULL in a column that has a default.
+	HidesDuplicates bool
 	// ReportsRow is the result of keyed.Env.ReportsRow. It is set only for Env.Replayable.
 	ReportsRow bool
 }

@@ -167,7 +167,7 @@ func differInClass(a, b semantics.Type) bool {
 	return a.Class != b.Class && a.Class != semantics.Unknown && b.Class != semantics.Unknown
 }
 
-// isIndexPart reports whether c is in an index of its table. A server can use any part for a lookup,
+// isIndexPart reports whether c is in an index of its table. A server can look up any part of it,
 // if the query fixes the parts before it.
 func isIndexPart(c *semantics.Column) bool {
 	isColumn := func(part catalog.IndexPart) bool { return strings.EqualFold(part.Column, c.Name) }

@@ -306,6 +306,9 @@ func (ins *insertPlanner) classifyAssignments(upsert *plan.Upsert) {
 	hasSubquery := false
 	for _, set := range x.OnDuplicate {
 		hasSubquery = hasSubquery || ins.readsTables(set.Value)
+		if ins.mayResetNull(set) {
+			upsert.HidesDuplicates = true
+		}
 		read := ins.ColumnOf(set.Value)
 		if isSelfAssignment(set) || read != nil && read == ins.target.Column(set.Column.Name.Name) {
 			continue
@@ -337,4 +340,17 @@ func (ins *insertPlanner) classifyAssignments(upsert *plan.Upsert) {
 		uses := props.UsesOf(&parse.InsertStmt{OnDuplicate: x.OnDuplicate}, ins.b.env.Mode)
 		upsert.Remote = upsert.Remote || uses&varies != 0
 	}
+}
+
+// mayResetNull reports whether an assignment of an upsert, or a trigger that it fires, may store
+// NULL in a column that has a default.
+func (ins *insertPlanner) mayResetNull(set parse.Assignment) bool {
+	if ins.def == nil {
+		return false
+	}
+	name := ins.tableColumn(set.Column.Name.Name)
+	return slices.ContainsFunc(ins.def.Columns, func(c catalog.Column) bool {
+		mayBeAssigned := strings.EqualFold(c.Name, name) || len(ins.def.Triggers) > 0
+		return mayBeAssigned && c.Nullable && c.Default != ""
+	})
 }
