@@ -161,7 +161,7 @@ generate-operator: ## regenerate the Kubernetes resource's definition after a ch
 	  object crd paths=./api/... output:crd:dir=chart/crds
 
 .PHONY: console
-console: ## rebuild the web console in internal/control/web/dist from web/ (needs Node.js 20.19 or later)
+console: ## rebuild the web console in internal/control/web/dist from web/ (needs Node.js 26 or later)
 	@scripts/setup.sh npm
 	cd web && npm run --silent generate && npm run --silent check && npm run --silent build
 

@@ -32,6 +32,15 @@ need() { # need PACKAGE CHECK...: records the package if the check fails
   "$@" || missing+=("$package")
 }
 
+# Debian's own Node.js is too old, so this script cannot install it.
+need_node() {
+  local wanted=26 found
+  found=$(node -p 'parseInt(process.versions.node)' 2>/dev/null) || found=0
+  if [ "$found" -lt $wanted ] || ! has npm; then
+    echo "setup: Node.js $wanted or later and npm are needed; install them from https://nodejs.org" >&2
+    exit 1
+  fi
+}
 need_server() {
   need mariadb-server has mariadbd
   need mariadb-backup has mariadb-backup # used to clone replicas
@@ -52,8 +61,7 @@ need_all() {
   need python3-sqlalchemy python_has sqlalchemy
   need python3-django python_has django
   need libdbd-mysql-perl perl_has DBD::mysql
-  need nodejs has node
-  need npm has npm
+  need_node
 }
 need_apps() {
   need php-cli has php
@@ -79,8 +87,8 @@ faults)
   need libfaketime test -r "/usr/lib/$(uname -m)-linux-gnu/faketime/libfaketimeMT.so.1"
   ;;
 s3) need zstd has zstd ;;
-npm) need nodejs has node; need npm has npm ;;
-browser) need nodejs has node; need npm has npm; need chromium has "${PELORUS_CHROMIUM:-chromium}" ;;
+npm) need_node ;;
+browser) need_node; need chromium has "${PELORUS_CHROMIUM:-chromium}" ;;
 *) echo "usage: setup.sh server|bench|all|versions|apps|java|npm|browser|s3|prometheus|haproxy|faults" >&2; exit 2 ;;
 esac
 

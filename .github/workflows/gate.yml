@@ -20,7 +20,7 @@ jobs:
     timeout-minutes: 60
     container:
       # Debian provides the servers. The runner's own image has a MySQL that conflicts with MariaDB.
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       # Servers outlive their agents, so an init process must reap them. Some tests create network
       # namespaces and mount file systems.
       options: --init --privileged
@@ -39,6 +39,9 @@ jobs:
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: .ci/run
       - if: failure()
         uses: actions/upload-artifact@v4

@@ -214,7 +214,7 @@ func TestNoSleep(t *testing.T) {
 					tr.at(at))
 			}
 			if pkg == "testing/synctest" && name == "Test" && !strings.HasSuffix(f.pkg, "testenv") {
-				t.Errorf("%s: synctest.Test can crash the race detector: use testenv.Bubble", tr.at(at))
+				t.Errorf("%s: synctest.Test runs on several processors: use testenv.Bubble", tr.at(at))
 			}
 		})
 	}

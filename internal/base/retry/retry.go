@@ -6,7 +6,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/cenkalti/backoff/v5"
+	"github.com/cenkalti/backoff/v7"
 )
 
 // Sleep waits for d. It returns ctx.Err() if ctx is done first.

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"go.yaml.in/yaml/v4"
 	"google.golang.org/protobuf/proto"
-	"gopkg.in/yaml.v3"
 
 	"github.com/pelorusdb/pelorus/internal/api/hostv1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"

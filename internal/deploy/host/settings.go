@@ -10,8 +10,8 @@ import (
 	"slices"
 
 	"github.com/dustin/go-humanize"
+	"go.yaml.in/yaml/v4"
 	"golang.org/x/sys/unix"
-	"gopkg.in/yaml.v3"
 
 	"github.com/pelorusdb/pelorus/internal/deploy/spec"
 	"github.com/pelorusdb/pelorus/internal/security/certs"

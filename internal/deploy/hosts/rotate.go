@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"slices"
 
-	"gopkg.in/yaml.v3"
+	"go.yaml.in/yaml/v4"
 
 	"github.com/pelorusdb/pelorus/internal/api/hostv1"
 	"github.com/pelorusdb/pelorus/internal/security/certs"

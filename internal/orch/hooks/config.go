@@ -14,7 +14,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 
-	"gopkg.in/yaml.v3"
+	"go.yaml.in/yaml/v4"
 )
 
 // Moment is a point in the life cycle of a recovery at which hooks are called.

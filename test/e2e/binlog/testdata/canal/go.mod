@@ -1,6 +1,6 @@
 module canal
 
-go 1.26
+go 1.27.0
 
 require github.com/go-mysql-org/go-mysql v1.17.1
 
