@@ -2,6 +2,7 @@ package vindex
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -395,6 +396,22 @@ func TestLooseASCIIMatchesCollator(t *testing.T) {
 				t.Fatalf("%q: key %x, %v; want %x", text, got, err, want)
 			}
 		}
+	}
+}
+
+// TestLooseKeysAreStable fails if a new release of Go or of x/text changes a key, and with it the
+// shard of existing rows. The collation is fixed, but it takes combining classes from the current
+// version of Unicode. Those matter between the two characters of a contraction.
+func TestLooseKeysAreStable(t *testing.T) {
+	folder, c, digest := newFolder(), newCollation(), sha256.New()
+	for r := range rune(utf8.MaxRune + 1) {
+		for _, text := range []string{string(r), "\u0438" + string(r) + "\u0306"} {
+			digest.Write(folder.keyOf(c, []byte(text)))
+		}
+	}
+	const want = "92bf853ef8e3460971531f0edfc4565a48b3e68398f7e1a9efc15f7d56bf3f29"
+	if got := fmt.Sprintf("%x", digest.Sum(nil)); got != want {
+		t.Errorf("the keys have the digest %s, want %s; keep the keys of the previous release", got, want)
 	}
 }
 
