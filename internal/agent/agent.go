@@ -20,7 +20,6 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/agent/accounts"
@@ -458,17 +457,17 @@ func (a *Agent) tabletRecord(l net.Listener) (*topov1.Tablet, error) {
 	}
 	rec := &topov1.Tablet{
 		Alias: &a.cfg.Alias, Cell: &cell, Uid: &uid, Keyspace: &a.cfg.Keyspace, Shard: &a.cfg.Shard, Type: &typ,
-		Host: &a.cfg.Host, MysqlPort: proto.Uint32(uint32(a.cfg.ServerPort)),
-		AgentPort: proto.Uint32(uint32(l.Addr().(*net.TCPAddr).Port)), RegisteredAt: timestamppb.Now(),
+		Host: &a.cfg.Host, MysqlPort: new(uint32(a.cfg.ServerPort)),
+		AgentPort: new(uint32(l.Addr().(*net.TCPAddr).Port)), RegisteredAt: timestamppb.Now(),
 		Release: new(version.Version),
 	}
-	rec.LeaseSeconds = proto.Uint32(uint32(a.cfg.Lease / time.Second))
+	rec.LeaseSeconds = new(uint32(a.cfg.Lease / time.Second))
 	if a.srv != nil {
-		rec.Flavor, rec.ServerVersion = proto.String(a.srv.Binary().FlavorName), proto.String(a.srv.Binary().Version)
-		rec.MysqlSocket = proto.String(a.srv.Socket())
+		rec.Flavor, rec.ServerVersion = new(a.srv.Binary().FlavorName), new(a.srv.Binary().Version)
+		rec.MysqlSocket = new(a.srv.Socket())
 	} else if _, port, err := net.SplitHostPort(a.cfg.Adopt); err == nil {
 		if n, err := strconv.ParseUint(port, 10, 16); err == nil {
-			rec.MysqlPort = proto.Uint32(uint32(n))
+			rec.MysqlPort = new(uint32(n))
 		}
 	}
 	return rec, nil

@@ -192,7 +192,7 @@ func failOver(s *shard, a, b, c *member) (_ <-chan error, primary, other *member
 	}
 	s.setPrimary(2, b.cfg.Alias)
 	if _, err := b.client.Promote(ctx,
-		connect.NewRequest(&tabletv1.PromoteRequest{Term: proto.Uint64(2), SemiSync: proto.Bool(true)})); err != nil {
+		connect.NewRequest(&tabletv1.PromoteRequest{Term: proto.Uint64(2), SemiSync: new(true)})); err != nil {
 		s.t.Fatalf("promote: %v", err)
 	}
 	b.wait("the new primary to open", writable)
@@ -255,20 +255,20 @@ func checkPlannedReparent(s *shard, from, to, third *member) {
 	}
 	w, err := to.client.WaitPosition(ctx,
 		connect.NewRequest(&tabletv1.WaitPositionRequest{
-			Position: proto.String(d.Msg.GetPosition()), Timeout: durationpb.New(10 * time.Second),
+			Position: new(d.Msg.GetPosition()), Timeout: durationpb.New(10 * time.Second),
 		}))
 	if err != nil || !w.Msg.GetReached() {
 		s.t.Fatalf("the candidate does not reach %s: %v, %v", d.Msg.GetPosition(), w, err)
 	}
 	s.setPrimary(2, to.cfg.Alias)
 	if _, err := to.client.Promote(ctx,
-		connect.NewRequest(&tabletv1.PromoteRequest{Term: proto.Uint64(2), SemiSync: proto.Bool(true)})); err != nil {
+		connect.NewRequest(&tabletv1.PromoteRequest{Term: proto.Uint64(2), SemiSync: new(true)})); err != nil {
 		s.t.Fatalf("promote: %v", err)
 	}
 	for _, m := range []*member{from, third} {
 		_, err := m.client.SetSource(ctx, connect.NewRequest(&tabletv1.SetSourceRequest{
-			Term: proto.Uint64(2), SourceAlias: &to.cfg.Alias, Host: proto.String("127.0.0.1"),
-			Port: proto.Uint32(uint32(to.cfg.ServerPort)), Acks: proto.Bool(true),
+			Term: proto.Uint64(2), SourceAlias: &to.cfg.Alias, Host: new("127.0.0.1"),
+			Port: new(uint32(to.cfg.ServerPort)), Acks: new(true),
 		}))
 		if err != nil {
 			s.t.Fatalf("set source of %s: %v", m.cfg.Alias, err)
@@ -322,7 +322,7 @@ func checkStopStart(s *shard, m, primary *member) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
 	stopped, err := m.client.StopServer(ctx,
-		connect.NewRequest(&tabletv1.StopServerRequest{KeepDown: proto.Bool(true)}))
+		connect.NewRequest(&tabletv1.StopServerRequest{KeepDown: new(true)}))
 	if err != nil || stopped.Msg.Killed == nil || stopped.Msg.GetKilled() {
 		s.t.Fatalf("stop the server: %v, %v", stopped, err)
 	}
@@ -410,7 +410,7 @@ func TestRestartedBeforeApplied(t *testing.T) {
 				t.Errorf("UndoDemote was not rejected: %v", err)
 			}
 			if _, err := b.client.StartServer(ctx,
-				connect.NewRequest(&tabletv1.StartServerRequest{AcceptDataLoss: proto.Bool(true)})); err != nil {
+				connect.NewRequest(&tabletv1.StartServerRequest{AcceptDataLoss: new(true)})); err != nil {
 				t.Fatal(err)
 			}
 			b.wait("the server to become writable without the lost transactions", writable)

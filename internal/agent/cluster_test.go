@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -156,17 +155,17 @@ func (s *shard) setPrimary(term uint64, primary string) {
 				})
 			}
 		}
-		if err := s.topo.CreateKeyspace(ctx, &topov1.Keyspace{Name: proto.String("shop")}); err != nil {
+		if err := s.topo.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("shop")}); err != nil {
 			s.t.Fatal(err)
 		}
 		if err := s.topo.CreateShard(ctx, &topov1.Shard{
-			Keyspace: proto.String("shop"), Name: proto.String("-80"),
+			Keyspace: new("shop"), Name: new("-80"),
 		}); err != nil {
 			s.t.Fatal(err)
 		}
 	}
 	err := s.topo.UpdateShard(ctx, "shop", "-80", func(rec *topov1.Shard) error {
-		rec.Term, rec.Primary, rec.Serving = &term, &primary, proto.Bool(true)
+		rec.Term, rec.Primary, rec.Serving = &term, &primary, new(true)
 		return nil
 	})
 	if err != nil {

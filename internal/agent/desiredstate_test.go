@@ -4,15 +4,13 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 func newTabletRecord(alias string, typ topov1.TabletType, port uint32) *topov1.Tablet {
-	return &topov1.Tablet{Alias: &alias, Type: &typ, Host: proto.String("127.0.0.1"), MysqlPort: &port}
+	return &topov1.Tablet{Alias: &alias, Type: &typ, Host: new("127.0.0.1"), MysqlPort: &port}
 }
 
 func newShardView(term uint64, primary string, tablets ...*topov1.Tablet) *topo.ShardView {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/agent/lease"
@@ -162,7 +161,7 @@ func (s *service) ConfirmLeadership(
 		return connect.NewResponse(&tabletv1.ConfirmLeadershipResponse{Refusal: &refusal}), nil
 	}
 	if err := a.validateTerm(ctx, term); err != nil {
-		return connect.NewResponse(&tabletv1.ConfirmLeadershipResponse{Refusal: proto.String(err.Error())}), nil
+		return connect.NewResponse(&tabletv1.ConfirmLeadershipResponse{Refusal: new(err.Error())}), nil
 	}
 	if err := a.stateFile.Update(func(st *statefile.State) { st.ObserveTerm(term, "") }); err != nil {
 		return nil, internalError(err)
@@ -383,7 +382,7 @@ func (s *service) FenceServer(
 		return nil, fenceError(err, open)
 	}
 	a.log.Warn("server_fenced_remotely", "server_of", alias, "term", term, "read_only", err == nil)
-	return connect.NewResponse(&tabletv1.FenceServerResponse{ReadOnly: proto.Bool(err == nil), WasWritable: &open}), nil
+	return connect.NewResponse(&tabletv1.FenceServerResponse{ReadOnly: new(err == nil), WasWritable: &open}), nil
 }
 
 // fenceError returns the RPC error for a fence that failed partway. Its details report whether the
@@ -393,7 +392,7 @@ func fenceError(err error, open bool) error {
 	if !errors.As(toRPCError(err), &failed) {
 		return err
 	}
-	detail, cause := connect.NewErrorDetail(&tabletv1.FenceServerResponse{ReadOnly: proto.Bool(false),
+	detail, cause := connect.NewErrorDetail(&tabletv1.FenceServerResponse{ReadOnly: new(false),
 		WasWritable: &open})
 	if cause != nil {
 		return errors.Join(failed, cause)

@@ -84,13 +84,13 @@ func (s *shard) addCoordinator(flavorKind string) *client.Conn {
 	provision.New(s.t, srv, s.creds, map[string]string{"shop": "shop"}) // the peer's account and procedures
 	alias := "zone1-900"
 	rec := &topov1.Shard{
-		Keyspace: proto.String("shop"), Name: proto.String("80-"), Term: proto.Uint64(1), Primary: &alias,
-		Serving: proto.Bool(true),
+		Keyspace: new("shop"), Name: new("80-"), Term: proto.Uint64(1), Primary: &alias,
+		Serving: new(true),
 	}
 	tablet := &topov1.Tablet{
-		Alias: &alias, Cell: proto.String("zone1"), Uid: proto.Uint32(900), Keyspace: rec.Keyspace, Shard: rec.Name,
-		Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: proto.String("127.0.0.1"),
-		MysqlPort: proto.Uint32(uint32(srv.Port)),
+		Alias: &alias, Cell: new("zone1"), Uid: proto.Uint32(900), Keyspace: rec.Keyspace, Shard: rec.Name,
+		Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: new("127.0.0.1"),
+		MysqlPort: new(uint32(srv.Port)),
 	}
 	if err := errors.Join(s.topo.CreateShard(ctx, rec), s.topo.CreateTablet(ctx, tablet)); err != nil {
 		s.t.Fatal(err)

@@ -24,7 +24,7 @@ func (m *member) readErrantFile(name string) string {
 	var text []byte
 	for {
 		r, err := m.client.ReadErrant(m.t.Context(),
-			connect.NewRequest(&tabletv1.ReadErrantRequest{Name: &name, Offset: proto.Uint64(uint64(len(text)))}))
+			connect.NewRequest(&tabletv1.ReadErrantRequest{Name: &name, Offset: new(uint64(len(text)))}))
 		if err != nil {
 			m.t.Fatal(err)
 		}
@@ -305,7 +305,7 @@ func checkInterruptedClones(s *shard, donor, m *member) {
 	waitFinished("agent restarts", phaseFailed, phaseReady)
 	begin("given up")
 	if _, err := m.client.AbandonClone(ctx,
-		connect.NewRequest(&tabletv1.AbandonCloneRequest{Id: proto.String("given up")})); err != nil {
+		connect.NewRequest(&tabletv1.AbandonCloneRequest{Id: new("given up")})); err != nil {
 		s.t.Fatal(err)
 	}
 	waitFinished("given up", phaseFailed)

@@ -9,8 +9,6 @@ import (
 	"strconv"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -69,7 +67,7 @@ func describeSchema(ctx context.Context, c *dba.Conn, database string, only []st
 			return nil, fmt.Errorf("describe %s: %w", name, err)
 		}
 		// MariaDB prints the bytes of a binary default as they are.
-		t.CreateStatement = proto.String(strings.ToValidUTF8(r.Text(0, 1), "?"))
+		t.CreateStatement = new(strings.ToValidUTF8(r.Text(0, 1), "?"))
 		if definition := definitions[t.GetName()]; definition != nil { // it may have been replaced meanwhile
 			describeColumns(t, definition)
 		}
@@ -120,7 +118,7 @@ func listTables(ctx context.Context, c *dba.Conn, database string, only []string
 	out := make([]*tabletv1.TableSchema, len(r.Rows))
 	for i := range r.Rows {
 		out[i] = &tabletv1.TableSchema{
-			Name: proto.String(r.Text(i, 0)), DataBytes: parseOptionalUint(r.Rows[i][1]),
+			Name: new(r.Text(i, 0)), DataBytes: parseOptionalUint(r.Rows[i][1]),
 			RowsEstimate: parseOptionalUint(r.Rows[i][2]), IndexBytes: parseOptionalUint(r.Rows[i][3]),
 		}
 	}

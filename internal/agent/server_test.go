@@ -368,7 +368,7 @@ func checkSchemaAndExecute(s *shard, m *member) {
 	}
 	got, err := m.client.ExecuteSql(ctx,
 		connect.NewRequest(&tabletv1.ExecuteSqlRequest{
-			Sql: proto.String("SELECT NULL, '', 7"), Database: proto.String("shop"),
+			Sql: new("SELECT NULL, '', 7"), Database: new("shop"),
 		}))
 	if err != nil {
 		s.t.Fatal(err)
@@ -380,7 +380,7 @@ func checkSchemaAndExecute(s *shard, m *member) {
 		s.t.Errorf("result: %v", got.Msg)
 	}
 	if _, err := m.client.ExecuteSql(ctx,
-		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: proto.String("SELEC 1")})); connect.CodeOf(
+		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new("SELEC 1")})); connect.CodeOf(
 		err) != connect.CodeInvalidArgument {
 		s.t.Errorf("a statement that the server refuses: %v", err)
 	}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
@@ -114,8 +113,7 @@ func toRPCError(err error) error {
 	case errors.Is(err, repl.ErrInvalid):
 		return connect.NewError(connect.CodeInvalidArgument, err)
 	}
-	var c *connect.Error
-	if errors.As(err, &c) {
+	if _, ok := errors.AsType[*connect.Error](err); ok {
 		return err
 	}
 	return connect.NewError(connect.CodeUnavailable, err)
@@ -345,7 +343,7 @@ func (a *Agent) ensurePromoted(
 	}
 	a.markWritable()
 	a.updateResolver(d)
-	return &tabletv1.PromoteResponse{Position: &position, Open: proto.Bool(true)}, nil
+	return &tabletv1.PromoteResponse{Position: &position, Open: new(true)}, nil
 }
 
 // Demote ends this tablet's primary term. The server accepts no writes after it returns. The
@@ -400,7 +398,7 @@ func (s *service) Demote(
 		return err
 	})
 	return reply(&tabletv1.DemoteResponse{
-		Position: &out.Position, PreparedXa: proto.Uint32(uint32(out.PreparedXA)),
+		Position: &out.Position, PreparedXa: new(uint32(out.PreparedXA)),
 		IdleSessions: &topov1.IdleSessions{Ids: out.IdleSessions},
 	}, err)
 }

@@ -101,7 +101,7 @@ func (a *Agent) readStatus(ctx context.Context) *tabletv1.FullStatus {
 	s.Server.Stall = a.stall().Enum() // the read may have taken seconds
 	if s.Replication != nil {
 		st := a.stateFile.State()
-		s.Replication.KeptStopped = proto.Bool(st.KeepsReceiverStopped(st.Term))
+		s.Replication.KeptStopped = new(st.KeepsReceiverStopped(st.Term))
 		rp, _ := a.currentRepl() // nil until the server has been set up
 		repl.ReportRequiredPosition(a.stateFile, rp, s)
 		a.reconnector.Observe(s.Replication)
@@ -110,7 +110,7 @@ func (a *Agent) readStatus(ctx context.Context) *tabletv1.FullStatus {
 	s.AcknowledgedWrites = a.writes.Report(time.Now()) // its ages must not include the time of the read
 	if s.Redo != nil {
 		redo := a.redo.State()
-		s.Redo.Failing = proto.Uint32(uint32(redo.Failing))
+		s.Redo.Failing = new(uint32(redo.Failing))
 		s.Redo.LastError = &redo.Error
 	}
 	return s
@@ -142,15 +142,15 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	a.reportLeaseGrants(s.Lease)
 	known := a.stateFile.State()
 	s.Term = &known.Term
-	s.WritesSuspended = proto.Bool(a.role.fenceReason == suspend.Reason)
+	s.WritesSuspended = new(a.role.fenceReason == suspend.Reason)
 	if s.TermPrimary = known.PrimaryOf(a.cfg.Keyspace, a.cfg.Shard); s.TermPrimary == nil {
 		s.Unknowns["term_primary"] = "the shard record has not been read since this term began"
 	}
 	if a.role.known {
 		own := a.role.ownType
 		s.OwnType = &own
-		s.Fenced = proto.Bool(a.role.fenceReason != "")
-		s.FenceReason = proto.String(a.role.fenceReason)
+		s.Fenced = new(a.role.fenceReason != "")
+		s.FenceReason = new(a.role.fenceReason)
 	} else {
 		for _, f := range []string{"own_type", "fenced", "fence_reason"} {
 			s.Unknowns[f] = "the agent has not determined its role yet"
@@ -161,10 +161,10 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 			s.TopoType = t.Type
 		}
 		if p := a.role.view.Shard.GetPrimary(); p != "" {
-			s.PrimaryAlias = proto.String(p)
+			s.PrimaryAlias = new(p)
 		}
 	}
-	s.Server.LastError = proto.String(a.role.lastError)
+	s.Server.LastError = new(a.role.lastError)
 	a.role.mu.Unlock()
 	s.Server.Stopping = new(a.stopping.Load())
 	if s.Server.OldSystemTables = a.oldSystemTables.Load(); s.Server.OldSystemTables == nil {
@@ -179,7 +179,7 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	}
 	s.Server.Stall = a.stall().Enum()
 	if a.serverHung() {
-		s.Server.Responding = proto.Bool(false)
+		s.Server.Responding = new(false)
 	}
 	if a.srv == nil {
 		for _, f := range []string{"running", "pid", "starting", "disk_blocked_for", "data_damaged", "error_log_tail"} {
@@ -189,9 +189,9 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	}
 	a.damage.Report(s.Server)
 	if p, err := a.srv.Find(); err == nil {
-		s.Server.Running, s.Server.Pid = proto.Bool(!a.srv.Dying()), proto.Uint32(uint32(p.Pid))
+		s.Server.Running, s.Server.Pid = new(!a.srv.Dying()), new(uint32(p.Pid))
 	} else {
-		s.Server.Running, s.Server.Responding = proto.Bool(false), proto.Bool(false)
+		s.Server.Running, s.Server.Responding = new(false), new(false)
 		s.Unknowns["server.pid"] = err.Error()
 	}
 	return s

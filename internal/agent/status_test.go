@@ -13,7 +13,7 @@ import (
 // own status.
 func TestHiddenFields(t *testing.T) {
 	s := &tabletv1.FullStatus{
-		Term: proto.Uint64(7), Server: &tabletv1.ServerStatus{Running: proto.Bool(true), Pid: proto.Uint32(1)},
+		Term: proto.Uint64(7), Server: &tabletv1.ServerStatus{Running: new(true), Pid: proto.Uint32(1)},
 	}
 	paths, err := presence.ParsePaths(s, "10,12.1")
 	if err != nil {

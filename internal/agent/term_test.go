@@ -54,10 +54,10 @@ func newBareAgent(t *testing.T) (*Agent, *service, *partitionableStore) {
 			t.Fatal(err)
 		}
 	}
-	must(a.topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}))
+	must(a.topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: new("shop")}))
 	must(a.topo.CreateShard(t.Context(), &topov1.Shard{
-		Keyspace: proto.String("shop"), Name: proto.String("-80"), Term: proto.Uint64(5),
-		Primary: proto.String("zone1-102"),
+		Keyspace: new("shop"), Name: new("-80"), Term: proto.Uint64(5),
+		Primary: new("zone1-102"),
 	}))
 	var err error
 	a.stateFile, err = statefile.Open(a.cfg.Dir)
@@ -174,7 +174,7 @@ func callWithTerm(t *testing.T, s *service, name string, term uint64) (refused b
 	req.Elem().FieldByName("Msg").Set(msg)
 	msg.Elem().FieldByName("Term").Set(reflect.ValueOf(&term))
 	if f := msg.Elem().FieldByName("Alias"); f.IsValid() {
-		f.Set(reflect.ValueOf(proto.String("zone1-102")))
+		f.Set(reflect.ValueOf(new("zone1-102")))
 	}
 	out := method.Call([]reflect.Value{reflect.ValueOf(t.Context()), req})
 	err, _ = out[1].Interface().(error)
@@ -228,7 +228,7 @@ func TestGrantedTermIsPersisted(t *testing.T) {
 		term, newer uint64
 	}{{4, 0}, {5, 0}, {4, 5}} {
 		r, err := s.ConfirmLeadership(t.Context(),
-			connect.NewRequest(&tabletv1.ConfirmLeadershipRequest{Alias: proto.String("zone1-102"), Term: &tt.term}))
+			connect.NewRequest(&tabletv1.ConfirmLeadershipRequest{Alias: new("zone1-102"), Term: &tt.term}))
 		if err != nil || (r.Msg.ConfirmedFor != nil) != (tt.newer == 0) || r.Msg.GetNewerTerm() != tt.newer {
 			t.Errorf("term %d: %v, %v", tt.term, r, err)
 		}
@@ -326,7 +326,7 @@ func TestStopOnFullDisk(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = s.StopServer(t.Context(), connect.NewRequest(&tabletv1.StopServerRequest{KeepDown: proto.Bool(true)}))
+	_, err = s.StopServer(t.Context(), connect.NewRequest(&tabletv1.StopServerRequest{KeepDown: new(true)}))
 	if err == nil || !strings.Contains(err.Error(), "a restarted agent would start it again") {
 		t.Errorf("the failure was not reported: %v", err)
 	}

@@ -13,7 +13,6 @@ import (
 	"connectrpc.com/connect"
 	"github.com/google/go-cmp/cmp"
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
@@ -124,7 +123,7 @@ func (f *fakeControl) ListKeyspaces(
 ) (*connect.Response[controlv1.ListKeyspacesResponse], error) {
 	f.token = r.Header().Get("Authorization")
 	return connect.NewResponse(&controlv1.ListKeyspacesResponse{Keyspaces: []*topov1.Keyspace{
-		{Name: proto.String("commerce"), Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum()},
+		{Name: new("commerce"), Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum()},
 	}}), nil
 }
 

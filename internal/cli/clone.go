@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -26,7 +25,7 @@ func (a *app) tabletClone() *cobra.Command {
 			"returns once the copy has started. It continues as a background workflow.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.CloneTabletRequest{
-				Alias: &args[0], Donor: flagIfSet(cmd, "from", from), Force: &force, By: proto.String(currentUser()),
+				Alias: &args[0], Donor: flagIfSet(cmd, "from", from), Force: &force, By: new(currentUser()),
 			}
 			if fromBackup && req.Donor != nil {
 				return usagef("--from and --from-backup cannot be combined")

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -86,7 +85,7 @@ func (a *app) maintenanceEnd() *cobra.Command {
 		Example: "  pelorus orchestrator maintenance end m3f9a1c",
 		Args:    exactArgs("ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.EndMaintenanceRequest{Id: &args[0], By: proto.String(currentUser())}
+			req := &controlv1.EndMaintenanceRequest{Id: &args[0], By: new(currentUser())}
 			res, err := call(cmd.Context(), a, a.control().Orchestrator.EndMaintenance, req)
 			if err != nil {
 				return err

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
@@ -109,12 +108,12 @@ func (a *app) orchestratorMode() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			req := &controlv1.SetModeRequest{Scope: scope, By: proto.String(currentUser())}
+			req := &controlv1.SetModeRequest{Scope: scope, By: new(currentUser())}
 			switch args[0] {
 			case "observe":
-				req.Observe = proto.Bool(true)
+				req.Observe = new(true)
 			case "act":
-				req.Observe = proto.Bool(false)
+				req.Observe = new(false)
 			case "inherit":
 			default:
 				return usagef("invalid mode %q: must be observe, act or inherit", args[0])

@@ -42,20 +42,20 @@ func respond[Res any](f *fakeOrchestrator, req proto.Message, res *Res) (*connec
 func sampleRecoveries() []*controlv1.Recovery {
 	return []*controlv1.Recovery{
 		{
-			Id: proto.String("shop.rejoin-2"), Action: proto.String("rejoin"), Keyspace: proto.String("shop"),
-			Shard: proto.String("-80"), Tablet: proto.String("zone1-101"), Cause: proto.String("errant_transactions"),
+			Id: new("shop.rejoin-2"), Action: new("rejoin"), Keyspace: new("shop"),
+			Shard: new("-80"), Tablet: new("zone1-101"), Cause: new("errant_transactions"),
 			Term: proto.Uint64(8), State: workflowv1.State_STATE_DECLINED.Enum(), BeganAt: timestamppb.New(noon),
 			EndedAt: timestamppb.New(noon.Add(time.Hour)), DeclineCount: proto.Uint32(3),
-			Reason: proto.String("keyspace shop is in observe mode (set by ann)"),
+			Reason: new("keyspace shop is in observe mode (set by ann)"),
 		},
 		{
-			Id: proto.String("shop.emergency-reparent-1"), Action: proto.String("emergency_reparent"),
-			Title: proto.String("replace the primary of shop/-80"), Keyspace: proto.String("shop"),
-			Shard: proto.String("-80"), Cause: proto.String("primary_server_dead"),
+			Id: new("shop.emergency-reparent-1"), Action: new("emergency_reparent"),
+			Title: new("replace the primary of shop/-80"), Keyspace: new("shop"),
+			Shard: new("-80"), Cause: new("primary_server_dead"),
 			Term: proto.Uint64(7), State: workflowv1.State_STATE_FAILED.Enum(), BeganAt: timestamppb.New(noon),
 			EndedAt: timestamppb.New(noon.Add(1500 * time.Millisecond)),
-			Reason:  proto.String("no reachable replica"), CreatedBy: proto.String("orchestrator on c1"),
-			Node: proto.String("c1"), Acknowledged: proto.Bool(true),
+			Reason:  new("no reachable replica"), CreatedBy: new("orchestrator on c1"),
+			Node: new("c1"), Acknowledged: new(true),
 		},
 	}
 }
@@ -78,7 +78,7 @@ func (f *fakeOrchestrator) GetRecovery(
 func (f *fakeOrchestrator) AcknowledgeRecovery(
 	_ context.Context, r *connect.Request[controlv1.AcknowledgeRecoveryRequest],
 ) (*connect.Response[controlv1.AcknowledgeRecoveryResponse], error) {
-	c := &orchv1.Acknowledgement{Keyspace: proto.String("shop"), Shard: proto.String("-80")}
+	c := &orchv1.Acknowledgement{Keyspace: new("shop"), Shard: new("-80")}
 	return respond(f, r.Msg, &controlv1.AcknowledgeRecoveryResponse{
 		Acknowledgement: c, Recoveries: sampleRecoveries()[1:],
 	})
@@ -88,62 +88,62 @@ func (f *fakeOrchestrator) ListFindings(
 	_ context.Context, r *connect.Request[controlv1.ListFindingsRequest],
 ) (*connect.Response[controlv1.ListFindingsResponse], error) {
 	s := &controlv1.ShardFindings{
-		Keyspace: proto.String("shop"), Shard: proto.String("-80"), AnalyzedAt: timestamppb.New(noon),
-		StandbyReason: proto.String("owned by c2"), Running: proto.String("shop.set-type-1"),
+		Keyspace: new("shop"), Shard: new("-80"), AnalyzedAt: timestamppb.New(noon),
+		StandbyReason: new("owned by c2"), Running: new("shop.set-type-1"),
 		Findings: []*controlv1.ShardFinding{
 			{
-				Code:        proto.String("primary_server_dead"),
-				Description: proto.String("the agent reports that its server is not running"),
+				Code:        new("primary_server_dead"),
+				Description: new("the agent reports that its server is not running"),
 				Status:      controlv1.FindingStatus_FINDING_STATUS_SUPPRESSED.Enum(),
-				Reason:      proto.String("a failover is running"),
-				Action:      proto.String("emergency_reparent"), BlockedReason: proto.String("a failover is running"),
-				Starts: proto.Bool(false),
+				Reason:      new("a failover is running"),
+				Action:      new("emergency_reparent"), BlockedReason: new("a failover is running"),
+				Starts: new(false),
 				Facts: []*controlv1.UsedFact{
 					{
-						Subject: proto.String("zone1-101"), Name: proto.String("server.running"),
-						Known: proto.Bool(true), Text: proto.String("false (zone1-101 at 12:00:00.000)"),
+						Subject: new("zone1-101"), Name: new("server.running"),
+						Known: new(true), Text: new("false (zone1-101 at 12:00:00.000)"),
 					},
 					{
-						Subject: proto.String("zone1-102"), Name: proto.String("replication.silent_for"),
-						Known: proto.Bool(false), Text: proto.String("unknown: never reported (zone1-102)"),
+						Subject: new("zone1-102"), Name: new("replication.silent_for"),
+						Known: new(false), Text: new("unknown: never reported (zone1-102)"),
 					},
 				},
 			},
 			{
-				Code: proto.String("type_mismatch"), Tablet: proto.String("zone1-103"),
-				Description: proto.String("the type is incorrect"),
-				Status:      controlv1.FindingStatus_FINDING_STATUS_REPAIR.Enum(), Reason: proto.String("confirmed"),
-				Action: proto.String("set_type"), BlockedReason: proto.String("shard shop/-80 is frozen"),
-				Starts: proto.Bool(false),
+				Code: new("type_mismatch"), Tablet: new("zone1-103"),
+				Description: new("the type is incorrect"),
+				Status:      controlv1.FindingStatus_FINDING_STATUS_REPAIR.Enum(), Reason: new("confirmed"),
+				Action: new("set_type"), BlockedReason: new("shard shop/-80 is frozen"),
+				Starts: new(false),
 			},
 			{
-				Code: proto.String("stale_primary"), Tablet: proto.String("zone1-103"),
-				Description: proto.String("the primary term is old"),
+				Code: new("stale_primary"), Tablet: new("zone1-103"),
+				Description: new("the primary term is old"),
 				Status:      controlv1.FindingStatus_FINDING_STATUS_UNKNOWN.Enum(),
-				Reason:      proto.String("facts are missing: zone1-103 fenced"), Facts: []*controlv1.UsedFact{
+				Reason:      new("facts are missing: zone1-103 fenced"), Facts: []*controlv1.UsedFact{
 					{
-						Subject: proto.String("zone1-103"), Name: proto.String("fenced"), Known: proto.Bool(false),
-						Text: proto.String("unknown: unreachable: connection refused"),
+						Subject: new("zone1-103"), Name: new("fenced"), Known: new(false),
+						Text: new("unknown: unreachable: connection refused"),
 					},
 				},
 			},
 		},
 	}
 	healthy := &controlv1.ShardFindings{
-		Keyspace: proto.String("shop"), Shard: proto.String("80-"), AnalyzedAt: timestamppb.New(noon),
+		Keyspace: new("shop"), Shard: new("80-"), AnalyzedAt: timestamppb.New(noon),
 	}
 	return respond(f, r.Msg, &controlv1.ListFindingsResponse{
-		Node: proto.String("c1"), Shards: []*controlv1.ShardFindings{s, healthy},
+		Node: new("c1"), Shards: []*controlv1.ShardFindings{s, healthy},
 	})
 }
 
 func samplePolicy() (modes []*orchv1.Mode, windows []*orchv1.Window) {
-	shop := &orchv1.Scope{Keyspace: proto.String("shop")}
-	return []*orchv1.Mode{{Scope: shop, Observe: proto.Bool(true), By: proto.String("ann"), At: timestamppb.New(noon)}},
+	shop := &orchv1.Scope{Keyspace: new("shop")}
+	return []*orchv1.Mode{{Scope: shop, Observe: new(true), By: new("ann"), At: timestamppb.New(noon)}},
 		[]*orchv1.Window{
 			{
-				Id: proto.String("m1"), Scope: shop, Freeze: proto.Bool(true), Owner: proto.String("ann"),
-				Reason: proto.String("new disks"), From: timestamppb.New(noon),
+				Id: new("m1"), Scope: shop, Freeze: new(true), Owner: new("ann"),
+				Reason: new("new disks"), From: timestamppb.New(noon),
 				Until: timestamppb.New(noon.Add(time.Hour)),
 			},
 		}
@@ -281,7 +281,7 @@ func squeeze(s string) string {
 
 func TestOrchestratorRequests(t *testing.T) {
 	t.Setenv("USER", "ann")
-	shop, shard := proto.String("shop"), proto.String("-80")
+	shop, shard := new("shop"), new("-80")
 	tests := []struct {
 		args string
 		want proto.Message
@@ -289,37 +289,37 @@ func TestOrchestratorRequests(t *testing.T) {
 		{"orchestrator recovery list --keyspace shop --shard -80 --since 2026-11-21T12:00:00Z --declined --action " +
 			"rejoin",
 			&controlv1.ListRecoveriesRequest{
-				Keyspace: shop, Shard: shard, Since: timestamppb.New(noon), Action: proto.String("rejoin"),
+				Keyspace: shop, Shard: shard, Since: timestamppb.New(noon), Action: new("rejoin"),
 				Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum()}},
 		{"orchestrator recovery list shop/-80 --run", &controlv1.ListRecoveriesRequest{
 			Keyspace: shop, Shard: shard, Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_RUN.Enum(),
 		}},
 		{"orchestrator recovery list", &controlv1.ListRecoveriesRequest{}},
 		{"orchestrator recovery acknowledge shop.x", &controlv1.AcknowledgeRecoveryRequest{
-			Id: proto.String("shop.x"), By: proto.String("ann"),
+			Id: new("shop.x"), By: new("ann"),
 		}},
 		{"orchestrator recovery acknowledge shop/-80", &controlv1.AcknowledgeRecoveryRequest{
-			Keyspace: shop, Shard: shard, By: proto.String("ann"),
+			Keyspace: shop, Shard: shard, By: new("ann"),
 		}},
 		{"orchestrator mode observe", &controlv1.SetModeRequest{
-			Scope: &orchv1.Scope{}, Observe: proto.Bool(true), By: proto.String("ann"),
+			Scope: &orchv1.Scope{}, Observe: new(true), By: new("ann"),
 		}},
 		{"orchestrator mode act shop", &controlv1.SetModeRequest{
-			Scope: &orchv1.Scope{Keyspace: shop}, Observe: proto.Bool(false), By: proto.String("ann"),
+			Scope: &orchv1.Scope{Keyspace: shop}, Observe: new(false), By: new("ann"),
 		}},
 		{"orchestrator mode inherit --keyspace shop --shard -80",
-			&controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: shop, Shard: shard}, By: proto.String("ann")}},
+			&controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: shop, Shard: shard}, By: new("ann")}},
 		{"orchestrator analyse", &controlv1.ListFindingsRequest{}},
 		{"orchestrator maintenance start shop --for 90m --reason disks", &controlv1.StartMaintenanceRequest{
-			Scope: &orchv1.Scope{Keyspace: shop}, Duration: durationpb.New(90 * time.Minute), Freeze: proto.Bool(false),
-			Owner: proto.String("ann"), Reason: proto.String("disks")}},
+			Scope: &orchv1.Scope{Keyspace: shop}, Duration: durationpb.New(90 * time.Minute), Freeze: new(false),
+			Owner: new("ann"), Reason: new("disks")}},
 		{"orchestrator maintenance start --until 2026-11-21T12:00:00Z --owner bob --freeze",
 			&controlv1.StartMaintenanceRequest{
-				Scope: &orchv1.Scope{}, Until: timestamppb.New(noon), Freeze: proto.Bool(true),
-				Owner:  proto.String("bob"),
-				Reason: proto.String("")}},
+				Scope: &orchv1.Scope{}, Until: timestamppb.New(noon), Freeze: new(true),
+				Owner:  new("bob"),
+				Reason: new("")}},
 		{"orchestrator maintenance end m1",
-			&controlv1.EndMaintenanceRequest{Id: proto.String("m1"), By: proto.String("ann")}},
+			&controlv1.EndMaintenanceRequest{Id: new("m1"), By: new("ann")}},
 	}
 	for _, tt := range tests {
 		f := new(fakeOrchestrator)

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -187,7 +186,7 @@ func (a *app) recoveryAllow() *cobra.Command {
 			"fails, the orchestrator waits up to 4 minutes for\nnew evidence before it retries, or a day if the " +
 			"primary still accepts writes.\nThis command ends that wait for all of the shard's failed recoveries.",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.AcknowledgeRecoveryRequest{By: proto.String(currentUser())}
+			req := &controlv1.AcknowledgeRecoveryRequest{By: new(currentUser())}
 			if strings.Contains(args[0], "/") {
 				keyspace, shard, err := splitShard(args[0])
 				if err != nil {

@@ -60,7 +60,7 @@ func (a *app) materializeCreate() *cobra.Command {
 			}
 			req := &controlv1.CreateMaterializeRequest{
 				Id: &args[0], Source: &source, Query: &query, Into: &into, DryRun: &opts.dryRun,
-				By: proto.String(currentUser()), NoThrottle: &copyOpts.noThrottle, Priority: &copyOpts.priority,
+				By: new(currentUser()), NoThrottle: &copyOpts.noThrottle, Priority: &copyOpts.priority,
 				CopyFrom: copyOpts.from, Target: &target,
 			}
 			res, err := call(cmd.Context(), a, a.control().Reshards.CreateMaterialize, req)
@@ -132,7 +132,7 @@ func (a *app) reshardCreate() *cobra.Command {
 			}
 			req := &controlv1.CreateReshardRequest{
 				Id: &args[0], SourceShards: sources, TargetShards: targets, DryRun: &opts.dryRun,
-				By:           proto.String(currentUser()),
+				By:           new(currentUser()),
 				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.noThrottle, Priority: &copyOpts.priority,
 				OnDdl: copyOpts.onDDL.value, CopyFrom: copyOpts.from,
 			}
@@ -187,7 +187,7 @@ func (a *app) moveTablesCreate() *cobra.Command {
 				return usagef("exactly one of --tables and --all-tables is required")
 			}
 			req := &controlv1.CreateMoveTablesRequest{
-				Id: &args[0], Source: &source, Tables: tables, DryRun: &opts.dryRun, By: proto.String(currentUser()),
+				Id: &args[0], Source: &source, Tables: tables, DryRun: &opts.dryRun, By: new(currentUser()),
 				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.noThrottle, Priority: &copyOpts.priority,
 				OnDdl: copyOpts.onDDL.value, CopyFrom: copyOpts.from, Target: &target,
 			}
@@ -433,7 +433,7 @@ func (a *app) verifyMovement(cmd *cobra.Command, id string, opts operationFlags,
 // not an error, because a later round may cover them.
 func (a *app) verifyRound(cmd *cobra.Command, id string) error {
 	res, err := call(cmd.Context(), a, a.control().Reshards.VerifyReshard,
-		&controlv1.VerifyReshardRequest{Id: &id, By: proto.String(currentUser())})
+		&controlv1.VerifyReshardRequest{Id: &id, By: new(currentUser())})
 	if err != nil {
 		return err
 	}
@@ -451,7 +451,7 @@ func (a *app) verifyRound(cmd *cobra.Command, id string) error {
 
 func (a *app) verifyOnce(cmd *cobra.Command, id string, opts operationFlags) error {
 	res, err := call(cmd.Context(), a, a.control().Reshards.VerifyReshard,
-		&controlv1.VerifyReshardRequest{Id: &id, DryRun: &opts.dryRun, By: proto.String(currentUser())})
+		&controlv1.VerifyReshardRequest{Id: &id, DryRun: &opts.dryRun, By: new(currentUser())})
 	if err != nil {
 		return err
 	}

@@ -63,10 +63,10 @@ func TestWaitExitCodes(t *testing.T) {
 	running := sampleWorkflow(workflowv1.State_STATE_RUNNING, workflowv1.StepState_STEP_STATE_BEGUN)
 	paused := sampleWorkflow(workflowv1.State_STATE_PAUSED, workflowv1.StepState_STEP_STATE_BEGUN)
 	undoing := sampleWorkflow(workflowv1.State_STATE_PAUSED, workflowv1.StepState_STEP_STATE_UNDOING)
-	undoing.Operation.Rollback = proto.Bool(true)
+	undoing.Operation.Rollback = new(true)
 	idle := sampleWorkflow(workflowv1.State_STATE_IDLE, workflowv1.StepState_STEP_STATE_DONE)
 	differs := sampleWorkflow(workflowv1.State_STATE_IDLE, workflowv1.StepState_STEP_STATE_PENDING)
-	differs.Operation.Rollback, differs.Operation.Error = proto.Bool(true), proto.String("7 of 9 rows differ")
+	differs.Operation.Rollback, differs.Operation.Error = new(true), new("7 of 9 rows differ")
 	for _, tt := range []struct {
 		verb string
 		then *workflowv1.Workflow
@@ -94,7 +94,7 @@ func TestWaitExitCodes(t *testing.T) {
 func TestRefusalExitCode(t *testing.T) {
 	running := sampleWorkflow(workflowv1.State_STATE_RUNNING, workflowv1.StepState_STEP_STATE_BEGUN)
 	refused := sampleWorkflow(workflowv1.State_STATE_IDLE, workflowv1.StepState_STEP_STATE_PENDING)
-	refused.Operation.Rollback, refused.Operation.Error = proto.Bool(true), proto.String("PLR1716: refused: not now")
+	refused.Operation.Rollback, refused.Operation.Error = new(true), new("PLR1716: refused: not now")
 	refused.Operation.ErrorDetail = apierr.Detail(errcode.New(errcode.RefusedByState, "not now"))
 	for _, verb := range []string{"pause", "resume", "verify"} {
 		for _, wait := range []string{"--wait=true", "--wait=false"} {
@@ -123,8 +123,8 @@ func TestVerifyEvery(t *testing.T) {
 	} {
 		then := sampleWorkflow(idle, workflowv1.StepState_STEP_STATE_DONE)
 		if found != "" {
-			then.Operation.Rollback, then.Operation.Error = proto.Bool(true),
-				proto.String("7 of 9 rows are not known to be equal")
+			then.Operation.Rollback, then.Operation.Error = new(true),
+				new("7 of 9 rows are not known to be equal")
 			then.Facts = workflow.Facts{found: workflow.Number(7)}
 		}
 		fake := &fakeReshards{
@@ -147,14 +147,14 @@ func TestVerifyEvery(t *testing.T) {
 // TestStreamLines checks the progress bars for a shard and for the table being copied.
 func TestStreamLines(t *testing.T) {
 	got := strings.Join(streamLines(nil, []*controlv1.ShardStream{
-		{Shard: proto.String("-80"), Status: &tabletv1.StreamStatus{
-			Copied: proto.Bool(false), Rows: proto.Uint64(500), TotalRows: proto.Uint64(1000),
+		{Shard: new("-80"), Status: &tabletv1.StreamStatus{
+			Copied: new(false), Rows: proto.Uint64(500), TotalRows: proto.Uint64(1000),
 			Bytes: proto.Uint64(2_500_000), RowsPerSecond: proto.Float64(50),
-			Table: proto.String("item"), TableRows: proto.Uint64(100), TableTotalRows: proto.Uint64(400),
+			Table: new("item"), TableRows: proto.Uint64(100), TableTotalRows: proto.Uint64(400),
 		}},
 		{
-			Shard: proto.String("80-"), Status: &tabletv1.StreamStatus{
-				Copied: proto.Bool(true), Changes: proto.Uint64(7),
+			Shard: new("80-"), Status: &tabletv1.StreamStatus{
+				Copied: new(true), Changes: proto.Uint64(7),
 			},
 		},
 	}), "\n")

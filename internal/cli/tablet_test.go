@@ -7,8 +7,6 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // A finding shared by a hundred tablets is printed once, at its first position, but counted a
@@ -16,8 +14,8 @@ import (
 func TestDoctorGroupsIdenticalFindings(t *testing.T) {
 	finding := func(scope, message string) *controlv1.Finding {
 		return &controlv1.Finding{
-			Severity: controlv1.Severity_SEVERITY_INFO.Enum(), Code: proto.String("version_skew"), Scope: &scope,
-			Message: &message, Hint: proto.String("upgrade it"),
+			Severity: controlv1.Severity_SEVERITY_INFO.Enum(), Code: new("version_skew"), Scope: &scope,
+			Message: &message, Hint: new("upgrade it"),
 		}
 	}
 	res := &controlv1.RunDoctorResponse{Upgrade: &controlv1.Upgrade{}}

@@ -34,18 +34,18 @@ func statusAt(at time.Time, flavor, executed string) *controlv1.GetStatusRespons
 		st.TakenAt = timestamppb.New(at)
 		return &controlv1.TabletStatus{
 			Tablet: &topov1.Tablet{
-				Alias: &alias, Keyspace: proto.String("shop"), Shard: proto.String("-80"), Type: &typ,
+				Alias: &alias, Keyspace: new("shop"), Shard: new("-80"), Type: &typ,
 			}, Status: st, Health: controlv1.Health_HEALTH_OK.Enum(),
 		}
 	}
 	replica := topov1.TabletType_TABLET_TYPE_REPLICA
 	return &controlv1.GetStatusResponse{
 		TakenAt: timestamppb.New(at), Keyspaces: []*controlv1.KeyspaceStatus{
-			{Name: proto.String("shop"), Shards: []*controlv1.ShardStatus{
+			{Name: new("shop"), Shards: []*controlv1.ShardStatus{
 				{
-					Keyspace: proto.String("shop"), Name: proto.String("-80"),
+					Keyspace: new("shop"), Name: new("-80"),
 					Health: controlv1.Health_HEALTH_DEGRADED.Enum(),
-					Shard:  &topov1.Shard{Term: proto.Uint64(7), Primary: proto.String("zone1-101")},
+					Shard:  &topov1.Shard{Term: proto.Uint64(7), Primary: new("zone1-101")},
 					Tablets: []*controlv1.TabletStatus{
 						tablet("zone1-101", topov1.TabletType_TABLET_TYPE_PRIMARY, &tabletv1.FullStatus{
 							Server: &tabletv1.ServerStatus{
@@ -61,7 +61,7 @@ func statusAt(at time.Time, flavor, executed string) *controlv1.GetStatusRespons
 					},
 				},
 				{
-					Keyspace: proto.String("shop"), Name: proto.String("80-"),
+					Keyspace: new("shop"), Name: new("80-"),
 					Health: controlv1.Health_HEALTH_UNKNOWN.Enum(), Shard: &topov1.Shard{Term: proto.Uint64(0)},
 					Tablets: []*controlv1.TabletStatus{tablet("zone1-201", replica, &tabletv1.FullStatus{})},
 				},
@@ -75,7 +75,7 @@ func sampleSnapshot(at time.Time, flavor, executed string) *topSnapshot {
 	f := new(fakeOrchestrator)
 	findings, _ := f.ListFindings(context.Background(), connect.NewRequest(&controlv1.ListFindingsRequest{}))
 	w := sampleWorkflow(workflowv1.State_STATE_WAITING, workflowv1.StepState_STEP_STATE_BEGUN)
-	w.CreatedAt, w.WaitingFor = timestamppb.New(at.Add(-90*time.Second)), proto.String("the disk is full")
+	w.CreatedAt, w.WaitingFor = timestamppb.New(at.Add(-90*time.Second)), new("the disk is full")
 	return &topSnapshot{
 		scope: new(orchv1.Scope), at: at, status: statusAt(at, flavor, executed), findings: findings.Msg,
 		policy:    &controlv1.GetPolicyResponse{Modes: modes, Windows: windows},
@@ -124,7 +124,7 @@ func TestTopScreen(t *testing.T) {
 	long := sampleSnapshot(noon, "mariadb", "0-1-1")
 	for i := range 60 {
 		w := proto.Clone(long.workflows.Workflows[0]).(*workflowv1.Workflow)
-		w.Id = proto.String(fmt.Sprintf("shop.w%d", i))
+		w.Id = new(fmt.Sprintf("shop.w%d", i))
 		long.workflows.Workflows = append(long.workflows.Workflows, w)
 	}
 	if err := top.show(long, nil, true); err != nil {

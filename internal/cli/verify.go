@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -41,7 +40,7 @@ func (a *app) verifyCommand() *cobra.Command {
 				return a.verifyMovement(cmd, args[0], operationFlags{wait: wait}, every)
 			}
 			keyspace, shard, hasShard := strings.Cut(args[0], "/")
-			req := &controlv1.VerifyRequest{Keyspace: &keyspace, Tables: tables, By: proto.String(currentUser())}
+			req := &controlv1.VerifyRequest{Keyspace: &keyspace, Tables: tables, By: new(currentUser())}
 			req.Repair = flagIfSet(cmd, "repair", repair)
 			if hasShard {
 				req.Shard = &shard

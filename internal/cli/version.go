@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/base/version"
@@ -33,7 +32,7 @@ func (a *app) versionCommand() *cobra.Command {
 
 func (a *app) clusterVersion(cmd *cobra.Command) error {
 	res, err := call(cmd.Context(), a, a.control().Cluster.GetVersion,
-		&controlv1.GetVersionRequest{Cluster: proto.Bool(true)})
+		&controlv1.GetVersionRequest{Cluster: new(true)})
 	if err != nil {
 		return err
 	}

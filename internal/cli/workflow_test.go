@@ -60,32 +60,32 @@ func (f *fakeWorkflows) ListWorkflows(
 func sampleWorkflow(state workflowv1.State, step workflowv1.StepState) *workflowv1.Workflow {
 	at := timestamppb.New(time.Date(2026, 11, 21, 15, 0, 0, 0, time.UTC))
 	return &workflowv1.Workflow{
-		Id: proto.String("shop.move"), Kind: proto.String("restore"), State: state.Enum(), CreatedAt: at, UpdatedAt: at,
-		CreatedBy: proto.String("ann"),
-		Owner:     &workflowv1.Owner{Name: proto.String("n1"), Token: proto.Int64(7)},
+		Id: new("shop.move"), Kind: new("restore"), State: state.Enum(), CreatedAt: at, UpdatedAt: at,
+		CreatedBy: new("ann"),
+		Owner:     &workflowv1.Owner{Name: new("n1"), Token: proto.Int64(7)},
 		Operation: &workflowv1.Operation{
-			Name: proto.String("create"), Number: proto.Uint32(1), Steps: []*workflowv1.Step{{
-				Name: proto.String("copy"), Changes: proto.String("tables on the targets"), State: step.Enum(),
+			Name: new("create"), Number: proto.Uint32(1), Steps: []*workflowv1.Step{{
+				Name: new("copy"), Changes: new("tables on the targets"), State: step.Enum(),
 				Attempts: proto.Uint32(1), Took: durationpb.New(1500 * time.Millisecond),
 				Parts: []*workflowv1.Part{
 					{
-						Target: proto.String("zone1-101"), Detail: proto.String("create t"),
+						Target: new("zone1-101"), Detail: new("create t"),
 						Took: durationpb.New(time.Second),
 					},
 				},
 			}},
 		},
 		Evidence: &workflowv1.Evidence{
-			Problem: proto.String("dead_primary"), Scope: proto.String("shop/-80"), Decision: proto.String("replaced"),
+			Problem: new("dead_primary"), Scope: new("shop/-80"), Decision: new("replaced"),
 			Unknown: []string{"zone1-103: never reported"},
 			Observations: []*workflowv1.Observation{
 				{
-					Fact: proto.String("receiver"), Value: proto.String("stopped"),
-					Source: proto.String("zone1-102"), At: at,
+					Fact: new("receiver"), Value: new("stopped"),
+					Source: new("zone1-102"), At: at,
 				},
 			},
 			Alternatives: []*workflowv1.Alternative{
-				{What: proto.String("waiting"), WhyNot: proto.String("both replicas agree")},
+				{What: new("waiting"), WhyNot: new("both replicas agree")},
 			},
 		},
 	}
@@ -95,11 +95,11 @@ func TestWorkflowCommands(t *testing.T) {
 	running := sampleWorkflow(workflowv1.State_STATE_RUNNING, workflowv1.StepState_STEP_STATE_BEGUN)
 	done := sampleWorkflow(workflowv1.State_STATE_DONE, workflowv1.StepState_STEP_STATE_DONE)
 	waiting := sampleWorkflow(workflowv1.State_STATE_WAITING, workflowv1.StepState_STEP_STATE_BEGUN)
-	waiting.WaitingFor = proto.String("the disk is full. Fix that, then resume")
+	waiting.WaitingFor = new("the disk is full. Fix that, then resume")
 	cancelled := sampleWorkflow(workflowv1.State_STATE_CANCELLED, workflowv1.StepState_STEP_STATE_PENDING)
-	cancelled.Operation.Rollback = proto.Bool(true)
+	cancelled.Operation.Rollback = new(true)
 	undoing := proto.CloneOf(running)
-	undoing.Operation.Cancels = proto.Bool(true)
+	undoing.Operation.Cancels = new(true)
 	tests := []struct {
 		args    string
 		records []*workflowv1.Workflow

@@ -34,7 +34,7 @@ func (s consoleService) GetSession(
 	}
 	if caller.Role != "" {
 		resp.Name = &caller.Name
-		resp.Role = proto.String(string(caller.Role))
+		resp.Role = new(string(caller.Role))
 	}
 	return connect.NewResponse(resp), nil
 }
@@ -107,7 +107,7 @@ func summarizeTablet(t *controlv1.TabletStatus, primary string, aliases map[stri
 	switch r := t.GetStatus().GetReplication(); {
 	case r == nil || r.Configured == nil:
 	case !r.GetConfigured():
-		out.Source, out.Replicating = proto.String(""), proto.Bool(false)
+		out.Source, out.Replicating = new(""), new(false)
 	default:
 		source := net.JoinHostPort(r.GetSourceHost(), fmt.Sprint(r.GetSourcePort()))
 		if name, ok := aliases[source]; ok {
@@ -115,7 +115,7 @@ func summarizeTablet(t *controlv1.TabletStatus, primary string, aliases map[stri
 		}
 		out.Source = &source
 		if r.Receiver != nil && r.Applier != nil {
-			out.Replicating = proto.Bool(r.GetReceiver() == "Yes" && r.GetApplier() == "Yes")
+			out.Replicating = new(r.GetReceiver() == "Yes" && r.GetApplier() == "Yes")
 		}
 	}
 	return out

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
@@ -73,7 +72,7 @@ func TestPlanCancel(t *testing.T) {
 			return w.GetOperation().GetSteps()[0].GetAttempts() > 0
 		})
 	}
-	id := proto.String("shop.w")
+	id := new("shop.w")
 	steps := call(t, console.PlanCancel, &controlv1.PlanCancelRequest{Id: id}).GetSteps()
 	if len(steps) != 2 || steps[1].GetName() != "roll back wait" {
 		t.Errorf("got the steps %v", steps)
@@ -82,5 +81,5 @@ func TestPlanCancel(t *testing.T) {
 		t.Errorf("the dry run canceled the workflow: %v", w)
 	}
 	wantRPCError(t, connect.CodeFailedPrecondition, console.PlanCancel,
-		&controlv1.PlanCancelRequest{Id: proto.String("shop.f")})
+		&controlv1.PlanCancelRequest{Id: new("shop.f")})
 }

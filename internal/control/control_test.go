@@ -123,7 +123,7 @@ func wantRPCError[Req, Resp any](
 
 func createShop(t *testing.T, a *api, shards ...string) {
 	t.Helper()
-	call(t, a.keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: shards})
+	call(t, a.keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{Name: new("shop"), Shards: shards})
 }
 
 // withShard creates the keyspace shop with one initialized shard of three tablets.
@@ -131,7 +131,7 @@ func withShard(t *testing.T, a *api) *orchtest.Model {
 	t.Helper()
 	createShop(t, a, "0")
 	w := orchtest.New(t, a.topo, "shop", "0", "zone1-101", "zone1-102", "zone1-103")
-	call(t, a.shards.InitShard, &controlv1.InitShardRequest{Keyspace: proto.String("shop"), Name: proto.String("0")})
+	call(t, a.shards.InitShard, &controlv1.InitShardRequest{Keyspace: new("shop"), Name: new("0")})
 	return w
 }
 
@@ -139,42 +139,42 @@ func TestKeyspaces(t *testing.T) {
 	a := newAPI(t, "")
 	createShop(t, a, "-80", "80-")
 	wantRPCError(t, connect.CodeAlreadyExists, a.keyspaces.CreateKeyspace,
-		&controlv1.CreateKeyspaceRequest{Name: proto.String("shop")})
+		&controlv1.CreateKeyspaceRequest{Name: new("shop")})
 	again := call(t, a.keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{
-		Name: proto.String("shop"), Shards: []string{"-80", "80-"}, IfNotExists: proto.Bool(true),
+		Name: new("shop"), Shards: []string{"-80", "80-"}, IfNotExists: new(true),
 	})
 	if len(again.GetShards()) != 2 || !again.GetShards()[0].GetServing() {
 		t.Errorf("shards %v", again.GetShards())
 	}
 	overlapping := call(t, a.keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{
-		Name: proto.String("shop"), Shards: []string{"-"}, IfNotExists: proto.Bool(true),
+		Name: new("shop"), Shards: []string{"-"}, IfNotExists: new(true),
 	})
 	if len(overlapping.GetShards()) != 2 {
 		t.Errorf("an overlapping shard was added: %v", overlapping.GetShards())
 	}
 	for _, bad := range []*controlv1.CreateKeyspaceRequest{
-		{Name: proto.String("mysql")}, {Name: proto.String("a b")}, {},
-		{Name: proto.String("x"), Shards: []string{"-80", "40-"}},
-		{Name: proto.String("x"), Shards: []string{"nonsense"}},
-		{Name: proto.String("x"), DbName: proto.String("_pelorus")},
-		{Name: proto.String("x"), Durability: topov1.Durability(77).Enum()},
+		{Name: new("mysql")}, {Name: new("a b")}, {},
+		{Name: new("x"), Shards: []string{"-80", "40-"}},
+		{Name: new("x"), Shards: []string{"nonsense"}},
+		{Name: new("x"), DbName: new("_pelorus")},
+		{Name: new("x"), Durability: topov1.Durability(77).Enum()},
 	} {
 		wantRPCError(t, connect.CodeInvalidArgument, a.keyspaces.CreateKeyspace, bad)
 	}
 	semi := topov1.Durability_DURABILITY_SEMI_SYNC
 	call(t, a.keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{
-		Name: proto.String("shop"), Durability: semi.Enum(),
+		Name: new("shop"), Durability: semi.Enum(),
 	})
-	got := call(t, a.keyspaces.GetKeyspace, &controlv1.GetKeyspaceRequest{Name: proto.String("shop")})
+	got := call(t, a.keyspaces.GetKeyspace, &controlv1.GetKeyspaceRequest{Name: new("shop")})
 	if got.GetKeyspace().GetDurability() != semi || len(got.GetShards()) != 2 {
 		t.Errorf("got %v", got)
 	}
 	wantRPCError(t, connect.CodeNotFound, a.keyspaces.GetKeyspace,
-		&controlv1.GetKeyspaceRequest{Name: proto.String("none")})
+		&controlv1.GetKeyspaceRequest{Name: new("none")})
 	wantRPCError(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace,
-		&controlv1.DeleteKeyspaceRequest{Name: proto.String("shop")})
+		&controlv1.DeleteKeyspaceRequest{Name: new("shop")})
 	call(t, a.keyspaces.DeleteKeyspace, &controlv1.DeleteKeyspaceRequest{
-		Name: proto.String("shop"), Recursive: proto.Bool(true),
+		Name: new("shop"), Recursive: new(true),
 	})
 	if n := len(call(t, a.keyspaces.ListKeyspaces, &controlv1.ListKeyspacesRequest{}).GetKeyspaces()); n != 0 {
 		t.Errorf("%d keyspaces left", n)
@@ -185,7 +185,7 @@ func TestShards(t *testing.T) {
 	a := newAPI(t, "")
 	createShop(t, a, "-80", "80-")
 	shard := func(name string) *controlv1.CreateShardRequest {
-		return &controlv1.CreateShardRequest{Keyspace: proto.String("shop"), Name: &name}
+		return &controlv1.CreateShardRequest{Keyspace: new("shop"), Name: &name}
 	}
 	if rec := call(t, a.shards.CreateShard, shard("-40")).GetShard(); rec.GetServing() {
 		t.Error("a shard that overlaps a serving shard was created as serving")
@@ -193,14 +193,14 @@ func TestShards(t *testing.T) {
 	wantRPCError(t, connect.CodeAlreadyExists, a.shards.CreateShard, shard("-80"))
 	wantRPCError(t, connect.CodeInvalidArgument, a.shards.CreateShard, shard("80"))
 	wantRPCError(t, connect.CodeNotFound, a.shards.CreateShard,
-		&controlv1.CreateShardRequest{Keyspace: proto.String("none"), Name: proto.String("0")})
+		&controlv1.CreateShardRequest{Keyspace: new("none"), Name: new("0")})
 	overlapping := shard("40-80")
-	overlapping.Serving = proto.Bool(true)
+	overlapping.Serving = new(true)
 	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.CreateShard, overlapping)
 
 	set := func(name string, serving, force bool) *controlv1.UpdateShardRequest {
 		return &controlv1.UpdateShardRequest{
-			Keyspace: proto.String("shop"), Name: &name, Serving: &serving, Force: &force,
+			Keyspace: new("shop"), Name: &name, Serving: &serving, Force: &force,
 		}
 	}
 	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.UpdateShard, set("-40", true, true))
@@ -208,9 +208,9 @@ func TestShards(t *testing.T) {
 	call(t, a.shards.UpdateShard, set("-80", false, true))
 	call(t, a.shards.UpdateShard, set("-40", true, false))
 	call(t, a.shards.DeleteShard, &controlv1.DeleteShardRequest{
-		Keyspace: proto.String("shop"), Name: proto.String("-80"),
+		Keyspace: new("shop"), Name: new("-80"),
 	})
-	list := call(t, a.shards.ListShards, &controlv1.ListShardsRequest{Keyspace: proto.String("shop")}).GetShards()
+	list := call(t, a.shards.ListShards, &controlv1.ListShardsRequest{Keyspace: new("shop")}).GetShards()
 	if len(list) != 2 || list[0].GetName() != "-40" {
 		t.Errorf("shards %v", list)
 	}
@@ -220,24 +220,24 @@ func TestDeleteRejectsServingShard(t *testing.T) {
 	a := newAPI(t, "")
 	withShard(t, a)
 	recursive := &controlv1.DeleteShardRequest{
-		Keyspace: proto.String("shop"), Name: proto.String("0"), Recursive: proto.Bool(true),
+		Keyspace: new("shop"), Name: new("0"), Recursive: new(true),
 	}
 	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.DeleteShard, recursive)
 	wantRPCError(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace,
-		&controlv1.DeleteKeyspaceRequest{Name: proto.String("shop"), Recursive: proto.Bool(true)})
+		&controlv1.DeleteKeyspaceRequest{Name: new("shop"), Recursive: new(true)})
 	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.DeleteShard, &controlv1.DeleteShardRequest{
-		Keyspace: proto.String("shop"), Name: proto.String("0"), Force: proto.Bool(true),
+		Keyspace: new("shop"), Name: new("0"), Force: new(true),
 	})
 	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.DeleteTablet,
-		&controlv1.DeleteTabletRequest{Alias: proto.String("zone1-101")})
+		&controlv1.DeleteTabletRequest{Alias: new("zone1-101")})
 	// The default durability would turn semi-sync off.
-	deleteReplica := &controlv1.DeleteTabletRequest{Alias: proto.String("zone1-103")}
+	deleteReplica := &controlv1.DeleteTabletRequest{Alias: new("zone1-103")}
 	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.DeleteTablet, deleteReplica)
 	call(t, a.keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{
-		Name: proto.String("shop"), Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum(),
+		Name: new("shop"), Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum(),
 	})
 	call(t, a.fleet.DeleteTablet, deleteReplica)
-	recursive.Force = proto.Bool(true)
+	recursive.Force = new(true)
 	call(t, a.shards.DeleteShard, recursive)
 	if left := call(t, a.fleet.ListTablets, &controlv1.ListTabletsRequest{}).GetTablets(); len(left) != 0 {
 		t.Errorf("tablets left: %v", left)
@@ -252,8 +252,8 @@ func TestRefusedDeletionChangesNothing(t *testing.T) {
 	for i, shard := range []string{"-80", "80-"} {
 		uid := uint32(101 + i)
 		rec := &topov1.Tablet{
-			Alias: proto.String(topo.Alias("zone1", uid)), Cell: proto.String("zone1"), Uid: &uid,
-			Keyspace: proto.String("shop"), Shard: &shard,
+			Alias: new(topo.Alias("zone1", uid)), Cell: new("zone1"), Uid: &uid,
+			Keyspace: new("shop"), Shard: &shard,
 		}
 		if err := a.topo.CreateTablet(t.Context(), rec); err != nil {
 			t.Fatal(err)
@@ -265,18 +265,18 @@ func TestRefusedDeletionChangesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	all := &controlv1.DeleteKeyspaceRequest{
-		Name: proto.String("shop"), Recursive: proto.Bool(true), Force: proto.Bool(true),
+		Name: new("shop"), Recursive: new(true), Force: new(true),
 	}
 	if text := wantRPCError(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace, all); !strings.Contains(text,
 		"shop.move") {
 		t.Errorf("refused with %q", text)
 	}
-	shards := call(t, a.shards.ListShards, &controlv1.ListShardsRequest{Keyspace: proto.String("shop")}).GetShards()
+	shards := call(t, a.shards.ListShards, &controlv1.ListShardsRequest{Keyspace: new("shop")}).GetShards()
 	tablets := call(t, a.fleet.ListTablets, &controlv1.ListTabletsRequest{}).GetTablets()
 	if len(shards) != 2 || len(tablets) != 2 {
 		t.Errorf("%d shards and %d tablets are left, want 2 of each", len(shards), len(tablets))
 	}
-	call(t, a.workflows.CancelWorkflow, &controlv1.CancelWorkflowRequest{Id: proto.String("shop.move")})
+	call(t, a.workflows.CancelWorkflow, &controlv1.CancelWorkflowRequest{Id: new("shop.move")})
 	awaitWorkflowState(t, a, "shop.move", workflowv1.State_STATE_CANCELLED)
 	call(t, a.keyspaces.DeleteKeyspace, all)
 	if left := call(t, a.fleet.ListTablets, &controlv1.ListTabletsRequest{}).GetTablets(); len(left) != 0 {
@@ -289,7 +289,7 @@ func TestReparentsOverTheAPI(t *testing.T) {
 	a := newAPI(t, "")
 	w := withShard(t, a)
 	planned := &controlv1.ReparentPlannedRequest{
-		Keyspace: proto.String("shop"), Name: proto.String("0"), NewPrimary: proto.String("zone1-102"),
+		Keyspace: new("shop"), Name: new("0"), NewPrimary: new("zone1-102"),
 	}
 	got := call(t, a.shards.ReparentPlanned, planned)
 	if got.GetShard().GetPrimary() != "zone1-102" || got.GetShard().GetTerm() != 2 || len(got.GetSteps()) == 0 {
@@ -301,12 +301,12 @@ func TestReparentsOverTheAPI(t *testing.T) {
 		t.Errorf("error of a reparent rejected before any change: %v", err)
 	}
 	wantRPCError(t, connect.CodeInvalidArgument, a.shards.ReparentPlanned, &controlv1.ReparentPlannedRequest{
-		Keyspace: proto.String("shop"), Name: proto.String("0"), NewPrimary: proto.String("nonsense"),
+		Keyspace: new("shop"), Name: new("0"), NewPrimary: new("nonsense"),
 	})
 	wantRPCError(t, connect.CodeNotFound, a.shards.ReparentPlanned,
-		&controlv1.ReparentPlannedRequest{Keyspace: proto.String("shop"), Name: proto.String("-")})
+		&controlv1.ReparentPlannedRequest{Keyspace: new("shop"), Name: new("-")})
 	w.Do("zone1-102", (*orchtest.Server).Kill)
-	emergency := &controlv1.ReparentEmergencyRequest{Keyspace: proto.String("shop"), Name: proto.String("0")}
+	emergency := &controlv1.ReparentEmergencyRequest{Keyspace: new("shop"), Name: new("0")}
 	if got := call(t, a.shards.ReparentEmergency, emergency); got.GetShard().GetTerm() != 3 {
 		t.Errorf("got %v", got)
 	}
@@ -354,7 +354,7 @@ func TestTablets(t *testing.T) {
 	call(t, a.fleet.SetTabletType, setType("zone1-103", replica))
 	semi := topov1.Durability_DURABILITY_SEMI_SYNC
 	call(t, a.keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{
-		Name: proto.String("shop"), Durability: semi.Enum(),
+		Name: new("shop"), Durability: semi.Enum(),
 	})
 	// While the primary is not serving, any replica may hold the only copy of its last commits.
 	w.Do("zone1-101", (*orchtest.Server).MakeReadOnly)
@@ -364,19 +364,19 @@ func TestTablets(t *testing.T) {
 	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-103", rdonly))
 
 	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.StopTablet,
-		&controlv1.StopTabletRequest{Alias: proto.String("zone1-101")})
-	call(t, a.fleet.StopTablet, &controlv1.StopTabletRequest{Alias: proto.String("zone1-103")})
+		&controlv1.StopTabletRequest{Alias: new("zone1-101")})
+	call(t, a.fleet.StopTablet, &controlv1.StopTabletRequest{Alias: new("zone1-103")})
 	status := call(t, a.fleet.GetTabletStatus, &controlv1.GetTabletStatusRequest{
-		Alias: proto.String("zone1-103"),
+		Alias: new("zone1-103"),
 	}).GetStatus()
 	if status.GetServer().Responding == nil || status.GetServer().GetResponding() ||
 		status.GetServer().ReadOnly != nil {
 		t.Errorf("status of a stopped server: %v", status)
 	}
-	call(t, a.fleet.StartTablet, &controlv1.StartTabletRequest{Alias: proto.String("zone1-103")})
+	call(t, a.fleet.StartTablet, &controlv1.StartTabletRequest{Alias: new("zone1-103")})
 	w.Do("zone1-103", (*orchtest.Server).Mute)
 	text := wantRPCError(t, connect.CodeUnavailable, a.fleet.GetTabletStatus,
-		&controlv1.GetTabletStatusRequest{Alias: proto.String("zone1-103")})
+		&controlv1.GetTabletStatusRequest{Alias: new("zone1-103")})
 	if !strings.Contains(text, "PLR1711") || !strings.Contains(text, "zone1-103") {
 		t.Errorf("error %s", text)
 	}
@@ -426,7 +426,7 @@ func TestStatusDoctorAndVersion(t *testing.T) {
 	if got := doctor(); !slices.Equal(got, []string{"no_gateway_registered", "analyses_limited"}) {
 		t.Errorf("a healthy cluster has findings: %v", got)
 	}
-	versions := call(t, a.cluster.GetVersion, &controlv1.GetVersionRequest{Cluster: proto.Bool(true)})
+	versions := call(t, a.cluster.GetVersion, &controlv1.GetVersionRequest{Cluster: new(true)})
 	if c := versions.GetComponents(); len(c) != 3 || c[0].GetAgentVersion() != version.Version ||
 		c[0].GetServerVersion() != "9.7.4" {
 		t.Errorf("versions %v", versions)
@@ -439,7 +439,7 @@ func TestStatusDoctorAndVersion(t *testing.T) {
 	w.Do("zone1-101", (*orchtest.Server).Mute)
 	await(t, "an unknown shard", func() bool { return shard().GetHealth() == controlv1.Health_HEALTH_UNKNOWN })
 	wantRPCError(t, connect.CodeNotFound, a.cluster.GetStatus,
-		&controlv1.GetStatusRequest{Keyspace: proto.String("none")})
+		&controlv1.GetStatusRequest{Keyspace: new("none")})
 }
 
 func TestDoctorReportsKeyRangeGap(t *testing.T) {
@@ -459,21 +459,21 @@ func TestVSchema(t *testing.T) {
 	a := newAPI(t, "")
 	createShop(t, a, "-80", "80-")
 	apply := func(json string) *controlv1.ApplyVSchemaRequest {
-		return &controlv1.ApplyVSchemaRequest{Database: proto.String("shop"), Json: &json}
+		return &controlv1.ApplyVSchemaRequest{Database: new("shop"), Json: &json}
 	}
 	const good = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}},
 		"tables": {"customer": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`
 	dry := apply(good)
-	dry.DryRun = proto.Bool(true)
-	initial := call(t, a.keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Database: proto.String("shop")})
+	dry.DryRun = new(true)
+	initial := call(t, a.keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Database: new("shop")})
 	call(t, a.keyspaces.ApplyVSchema, dry)
 	if got := call(t, a.keyspaces.GetVSchema,
-		&controlv1.GetVSchemaRequest{Database: proto.String("shop")}); got.GetJson() != "" ||
+		&controlv1.GetVSchemaRequest{Database: new("shop")}); got.GetJson() != "" ||
 		!proto.Equal(got, initial) {
 		t.Errorf("a dry run wrote %v", got)
 	}
 	first := call(t, a.keyspaces.ApplyVSchema, apply(good))
-	got := call(t, a.keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Database: proto.String("shop")})
+	got := call(t, a.keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Database: new("shop")})
 	if got.GetRevision() != first.GetRevision() || !strings.Contains(got.GetJson(), "customer") ||
 		got.GetUpdatedAt() == nil {
 		t.Errorf("got %v", got)
@@ -486,7 +486,7 @@ func TestVSchema(t *testing.T) {
 		wantRPCError(t, connect.CodeInvalidArgument, a.keyspaces.ApplyVSchema, apply(bad))
 	}
 	stale := apply(good)
-	stale.Revision = proto.Int64(first.GetRevision() - 1)
+	stale.Revision = new(first.GetRevision() - 1)
 	wantRPCError(t, connect.CodeAborted, a.keyspaces.ApplyVSchema, stale)
 	stale.Revision = proto.Int64(0)
 	wantRPCError(t, connect.CodeAborted, a.keyspaces.ApplyVSchema, stale)
@@ -502,7 +502,7 @@ func TestRoutingRules(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 	wantRPCError(t, connect.CodeInvalidArgument, a.cluster.ApplyRoutingRules,
-		&controlv1.ApplyRoutingRulesRequest{Json: proto.String(`{"rulez": 1}`)})
+		&controlv1.ApplyRoutingRulesRequest{Json: new(`{"rulez": 1}`)})
 	wantRPCError(t, connect.CodeAborted, a.cluster.ApplyRoutingRules,
 		&controlv1.ApplyRoutingRulesRequest{Json: &rules, Revision: proto.Int64(1)})
 }
@@ -511,7 +511,7 @@ func TestApplySchema(t *testing.T) {
 	a := newAPI(t, "")
 	w := withShard(t, a)
 	apply := func(sql string) *controlv1.ApplySchemaRequest {
-		return &controlv1.ApplySchemaRequest{Database: proto.String("shop"), Sql: &sql}
+		return &controlv1.ApplySchemaRequest{Database: new("shop"), Sql: &sql}
 	}
 	got := call(t, a.keyspaces.ApplySchema,
 		apply("CREATE TABLE a (id INT); -- the second\nCREATE TABLE b (c VARCHAR(9) DEFAULT ';');\n"))
@@ -540,15 +540,15 @@ func TestUsers(t *testing.T) {
 	a := newAPI(t, "")
 	set := func(m *controlv1.SetUserRequest) *controlv1.UserInfo { return call(t, a.users.SetUser, m).GetUser() }
 	wantRPCError(t, connect.CodeInvalidArgument, a.users.SetUser, &controlv1.SetUserRequest{Name: new("root")})
-	if u := set(&controlv1.SetUserRequest{Name: proto.String("root"), Password: new("")}); u.GetHasPassword() {
+	if u := set(&controlv1.SetUserRequest{Name: new("root"), Password: new("")}); u.GetHasPassword() {
 		t.Error("a user without a password has one")
 	}
 	set(&controlv1.SetUserRequest{
-		Name: proto.String("root"), Password: proto.String("secret"), AuthPlugin: new(wire.PluginNative),
+		Name: new("root"), Password: new("secret"), AuthPlugin: new(wire.PluginNative),
 		Keyspaces: &controlv1.KeyspaceList{Names: []string{"shop"}},
 	})
 	// Unset fields keep their values.
-	u := set(&controlv1.SetUserRequest{Name: proto.String("root"), ReadOnly: proto.Bool(true)})
+	u := set(&controlv1.SetUserRequest{Name: new("root"), ReadOnly: new(true)})
 	if !u.GetHasPassword() || !u.GetReadOnly() || len(u.GetKeyspaces()) != 1 {
 		t.Errorf("user %v", u)
 	}
@@ -576,12 +576,12 @@ func TestUsers(t *testing.T) {
 	if u := set(&controlv1.SetUserRequest{Name: new("root"), DiscardOldPassword: new(true)}); u.GetHasOldPassword() {
 		t.Error("the old password was not discarded")
 	}
-	if u := set(&controlv1.SetUserRequest{Name: proto.String("root"), Password: proto.String("")}); u.GetHasPassword() {
+	if u := set(&controlv1.SetUserRequest{Name: new("root"), Password: new("")}); u.GetHasPassword() {
 		t.Error("the password was not removed")
 	}
-	wantRPCError(t, connect.CodeInvalidArgument, a.users.SetUser, &controlv1.SetUserRequest{Name: proto.String("a/b")})
-	call(t, a.users.DeleteUser, &controlv1.DeleteUserRequest{Name: proto.String("root")})
-	wantRPCError(t, connect.CodeNotFound, a.users.DeleteUser, &controlv1.DeleteUserRequest{Name: proto.String("root")})
+	wantRPCError(t, connect.CodeInvalidArgument, a.users.SetUser, &controlv1.SetUserRequest{Name: new("a/b")})
+	call(t, a.users.DeleteUser, &controlv1.DeleteUserRequest{Name: new("root")})
+	wantRPCError(t, connect.CodeNotFound, a.users.DeleteUser, &controlv1.DeleteUserRequest{Name: new("root")})
 	if n := len(call(t, a.users.ListUsers, &controlv1.ListUsersRequest{}).GetUsers()); n != 0 {
 		t.Errorf("%d users left", n)
 	}
@@ -646,7 +646,7 @@ func TestGRPC(t *testing.T) {
 	a := newAPI(t, "", connect.WithGRPC())
 	createShop(t, a, "0")
 	wantRPCError(t, connect.CodeAlreadyExists, a.keyspaces.CreateKeyspace,
-		&controlv1.CreateKeyspaceRequest{Name: proto.String("shop")})
+		&controlv1.CreateKeyspaceRequest{Name: new("shop")})
 }
 
 func TestToken(t *testing.T) {

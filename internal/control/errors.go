@@ -50,8 +50,7 @@ func apiCode(err error) connect.Code {
 			return m.code
 		}
 	}
-	var coded *connect.Error
-	if errors.As(err, &coded) {
+	if coded, ok := errors.AsType[*connect.Error](err); ok {
 		return coded.Code()
 	}
 	if st, ok := status.FromError(err); ok && st.Code() == codes.Unavailable {

@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 )
 
 // ListFindings implements the API.
@@ -61,18 +60,18 @@ func shardFindingsToProto(keyspace, shard string, v orch.View) *controlv1.ShardF
 
 func findingToProto(d decision.Decided) *controlv1.ShardFinding {
 	out := &controlv1.ShardFinding{
-		Code: proto.String(string(d.Code)), Description: &d.Description, Status: findingStatusToProto(d.Status).Enum(),
+		Code: new(string(d.Code)), Description: &d.Description, Status: findingStatusToProto(d.Status).Enum(),
 		Reason: &d.Reason, Since: timestampOrNil(d.Since),
 		Starts: &d.Decision.Run, BlockedReason: &d.Decision.Reason, Until: timestampOrNil(d.Decision.Until),
 	}
 	if d.Status == analysis.Unknown && d.Decision.BlockedBy != recovery.ByMissingFacts {
-		out.Description = proto.String("cannot determine whether " + d.Description)
+		out.Description = new("cannot determine whether " + d.Description)
 	}
 	if d.Scope == analysis.TabletScope && d.Tablet != "" {
 		out.Tablet = &d.Tablet
 	}
 	if d.Action != analysis.NoRecovery {
-		out.Action = proto.String(string(d.Action))
+		out.Action = new(string(d.Action))
 	}
 	for _, u := range d.Facts {
 		out.Facts = append(out.Facts, usedFactToProto(u))

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -57,7 +56,7 @@ func (s keyspaceService) CreateKeyspace(
 		return nil, err
 	}
 	rec := &topov1.Keyspace{
-		Name: proto.String(m.GetName()), Durability: m.Durability, CreatedAt: timestamppb.New(time.Now()),
+		Name: new(m.GetName()), Durability: m.Durability, CreatedAt: timestamppb.New(time.Now()),
 	}
 	if cells := m.GetPrimaryCells(); len(cells) > 0 {
 		rec.PrimaryCells = &topov1.NameList{Names: cells}

@@ -293,7 +293,7 @@ func dryRunSteps(w *workflowv1.Workflow, opName, effect string) []*controlv1.Ste
 	return []*controlv1.Step{
 		{
 			Name: &opName, Target: w.Id,
-			Detail: proto.String(fmt.Sprintf("the workflow is %s; its operation %q %s, unless it has finished",
+			Detail: new(fmt.Sprintf("the workflow is %s; its operation %q %s, unless it has finished",
 				workflow.StateName(w.GetState()), w.GetOperation().GetName(), effect)),
 		},
 	}
@@ -324,7 +324,7 @@ func (s ReshardService) switchTraffic(ctx context.Context, opName string, m inte
 	}
 	args := new(reshardv1.SwitchArgs)
 	if err := mergeArgs(args, w.GetOperation().GetArgs(),
-		&reshardv1.SwitchArgs{ForceUnreachable: proto.Bool(true)}); err != nil {
+		&reshardv1.SwitchArgs{ForceUnreachable: new(true)}); err != nil {
 		return nil, nil, err
 	}
 	w, err = s.Workflows.Amend(ctx, m.GetId(), opName, args)

@@ -11,8 +11,6 @@ import (
 	"strconv"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/control/node"
@@ -70,7 +68,7 @@ func TestRun(t *testing.T) {
 	keyspaces := controlv1connect.NewKeyspaceServiceClient(client, url)
 	cluster := controlv1connect.NewClusterServiceClient(client, url)
 	call(t, keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{
-		Name: proto.String("shop"), Shards: []string{"0"},
+		Name: new("shop"), Shards: []string{"0"},
 	})
 	seen := func() int { return len(call(t, cluster.GetStatus, &controlv1.GetStatusRequest{}).GetKeyspaces()) }
 	await(t, "the keyspace in the status", func() bool { return seen() == 1 })

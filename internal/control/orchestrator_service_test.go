@@ -51,12 +51,12 @@ func newOrchFixture(t *testing.T, l fakeAnalyses) *orchFixture {
 	t.Cleanup(func() { store.Close() })
 	log := slog.New(slog.DiscardHandler)
 	tp := topo.New(store).WithLogger(log)
-	if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}); err != nil {
+	if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: new("shop")}); err != nil {
 		t.Fatal(err)
 	}
 	view := &topo.KeyspaceView{Name: "shop", Shards: map[string]*topov1.Shard{}}
 	for _, name := range []string{"80-", "-80"} {
-		rec := &topov1.Shard{Keyspace: proto.String("shop"), Name: &name, Term: proto.Uint64(7)}
+		rec := &topov1.Shard{Keyspace: new("shop"), Name: &name, Term: proto.Uint64(7)}
 		view.Shards[name] = rec
 		if err := tp.CreateShard(t.Context(), rec); err != nil {
 			t.Fatal(err)
@@ -110,18 +110,18 @@ func packSpec(t *testing.T, m proto.Message) *anypb.Any {
 func (b *orchFixture) put(t *testing.T, id, shard string, state workflowv1.State, began, ended time.Duration) {
 	t.Helper()
 	w := &workflowv1.Workflow{
-		Id: &id, Kind: proto.String("emergency_reparent"), State: &state, Title: proto.String("replace the primary"),
-		CreatedBy: proto.String("orchestrator on c1"),
+		Id: &id, Kind: new("emergency_reparent"), State: &state, Title: new("replace the primary"),
+		CreatedBy: new("orchestrator on c1"),
 		Spec: packSpec(t, &orchv1.RecoverySpec{
-			Keyspace: proto.String("shop"), Shard: &shard, Term: proto.Uint64(7),
-			Cause: proto.String("primary_server_dead"), Statements: []string{"zone1-102 is reachable"},
+			Keyspace: new("shop"), Shard: &shard, Term: proto.Uint64(7),
+			Cause: new("primary_server_dead"), Statements: []string{"zone1-102 is reachable"},
 		}),
 		CreatedAt: timestamppb.New(b.now.Add(began)), UpdatedAt: timestamppb.New(b.now.Add(ended)),
-		Owner:    &workflowv1.Owner{Name: proto.String("c2")},
-		Evidence: &workflowv1.Evidence{Decision: proto.String("frozen by ann")},
+		Owner:    &workflowv1.Owner{Name: new("c2")},
+		Evidence: &workflowv1.Evidence{Decision: new("frozen by ann")},
 	}
 	if state == workflowv1.State_STATE_FAILED {
-		w.Operation = &workflowv1.Operation{Error: proto.String("no reachable replica")}
+		w.Operation = &workflowv1.Operation{Error: new("no reachable replica")}
 	}
 	if state == workflowv1.State_STATE_DONE {
 		w.Facts = workflow.Facts{recovery.FactNotWritable: workflow.Text("it is not open")}
@@ -151,7 +151,7 @@ func TestListRecoveries(t *testing.T) {
 	b.put(t, "shop.c", "-80", stateDeclined, -time.Hour, -time.Hour)
 	b.put(t, "shop.d", "-80", stateRunning, -4*time.Hour, -time.Minute)
 	other := &workflowv1.Workflow{
-		Id: proto.String("shop.move"), Kind: proto.String("reshard"), State: stateDone.Enum(),
+		Id: new("shop.move"), Kind: new("reshard"), State: stateDone.Enum(),
 		Spec: packSpec(t, &orchv1.Scope{}), CreatedAt: timestamppb.New(b.now), UpdatedAt: timestamppb.New(b.now),
 	}
 	if err := b.Topo.AddFinishedWorkflow(t.Context(), other); err != nil {
@@ -163,10 +163,10 @@ func TestListRecoveries(t *testing.T) {
 		want string
 	}{
 		{&controlv1.ListRecoveriesRequest{}, "shop.c shop.b shop.a shop.d"},
-		{&controlv1.ListRecoveriesRequest{Keyspace: proto.String("shop"), Shard: proto.String("-80")},
+		{&controlv1.ListRecoveriesRequest{Keyspace: new("shop"), Shard: new("-80")},
 			"shop.c shop.a shop.d"},
 		{&controlv1.ListRecoveriesRequest{
-			Keyspace: proto.String("shop"), Since: timestamppb.New(b.now.Add(time.Hour)),
+			Keyspace: new("shop"), Since: timestamppb.New(b.now.Add(time.Hour)),
 			Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum(),
 		}, ""},
 		{&controlv1.ListRecoveriesRequest{Since: timestamppb.New(b.now.Add(-150 * time.Minute))},
@@ -174,7 +174,7 @@ func TestListRecoveries(t *testing.T) {
 		{&controlv1.ListRecoveriesRequest{Outcome: run}, "shop.b shop.a shop.d"},
 		{&controlv1.ListRecoveriesRequest{Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum()},
 			"shop.c"},
-		{&controlv1.ListRecoveriesRequest{Action: proto.String("rejoin")}, ""},
+		{&controlv1.ListRecoveriesRequest{Action: new("rejoin")}, ""},
 	}
 	for _, tt := range tests {
 		var got []string
@@ -185,10 +185,10 @@ func TestListRecoveries(t *testing.T) {
 			t.Errorf("%v: %v, want %s", tt.req, got, tt.want)
 		}
 	}
-	wantErrorCode(t, 0, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Shard: proto.String("-80")})
+	wantErrorCode(t, 0, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Shard: new("-80")})
 	wantErrorCode(t, errcode.RecordMissing, b.ListRecoveries,
-		&controlv1.ListRecoveriesRequest{Keyspace: proto.String("other")})
-	wantErrorCode(t, 0, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Action: proto.String("failover")})
+		&controlv1.ListRecoveriesRequest{Keyspace: new("other")})
+	wantErrorCode(t, 0, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Action: new("failover")})
 	byID := map[string]*controlv1.Recovery{}
 	for _, r := range mustCall(t, b.ListRecoveries, &controlv1.ListRecoveriesRequest{}).GetRecoveries() {
 		byID[r.GetId()] = r
@@ -207,20 +207,20 @@ func TestListRecoveries(t *testing.T) {
 	if r := byID["shop.d"]; r.EndedAt != nil || r.Reason != nil {
 		t.Errorf("running: %v", r)
 	}
-	shown := mustCall(t, b.GetRecovery, &controlv1.GetRecoveryRequest{Id: proto.String("shop.b")})
+	shown := mustCall(t, b.GetRecovery, &controlv1.GetRecoveryRequest{Id: new("shop.b")})
 	if shown.GetWorkflow().GetId() != "shop.b" || shown.GetRecovery().GetTerm() != 7 ||
 		len(shown.GetStatements()) != 1 {
 		t.Errorf("%v", shown)
 	}
-	wantErrorCode(t, errcode.RecordMissing, b.GetRecovery, &controlv1.GetRecoveryRequest{Id: proto.String("shop.move")})
-	wantErrorCode(t, errcode.RecordMissing, b.GetRecovery, &controlv1.GetRecoveryRequest{Id: proto.String("shop.none")})
+	wantErrorCode(t, errcode.RecordMissing, b.GetRecovery, &controlv1.GetRecoveryRequest{Id: new("shop.move")})
+	wantErrorCode(t, errcode.RecordMissing, b.GetRecovery, &controlv1.GetRecoveryRequest{Id: new("shop.none")})
 }
 
 func TestAllowRecovery(t *testing.T) {
 	b := newOrchFixture(t, nil)
-	by := proto.String("ann")
+	by := new("ann")
 	shard := func(name string) *controlv1.AcknowledgeRecoveryRequest {
-		return &controlv1.AcknowledgeRecoveryRequest{Keyspace: proto.String("shop"), Shard: &name, By: by}
+		return &controlv1.AcknowledgeRecoveryRequest{Keyspace: new("shop"), Shard: &name, By: by}
 	}
 	wantErrorCode(t, errcode.RefusedByState, b.AcknowledgeRecovery, shard("-80"))
 	b.put(t, "shop.a", "-80", stateFailed, -2*time.Hour, -time.Hour)
@@ -228,19 +228,19 @@ func TestAllowRecovery(t *testing.T) {
 	b.put(t, "shop.c", "80-", stateDone, -time.Hour, -time.Hour)
 	wantErrorCode(t, errcode.RefusedByState, b.AcknowledgeRecovery, shard("80-"))
 	wantErrorCode(t, errcode.RefusedByState, b.AcknowledgeRecovery,
-		&controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.c"), By: by})
+		&controlv1.AcknowledgeRecoveryRequest{Id: new("shop.c"), By: by})
 	wantErrorCode(t, errcode.RecordMissing, b.AcknowledgeRecovery,
-		&controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.x"), By: by})
+		&controlv1.AcknowledgeRecoveryRequest{Id: new("shop.x"), By: by})
 	wantErrorCode(t, errcode.RecordMissing, b.AcknowledgeRecovery, shard("c0-"))
 	wantErrorCode(t, errcode.PolicyInvalid, b.AcknowledgeRecovery,
-		&controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.a")})
-	got := mustCall(t, b.AcknowledgeRecovery, &controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.a"), By: by})
+		&controlv1.AcknowledgeRecoveryRequest{Id: new("shop.a")})
+	got := mustCall(t, b.AcknowledgeRecovery, &controlv1.AcknowledgeRecoveryRequest{Id: new("shop.a"), By: by})
 	if len(got.GetRecoveries()) != 2 || got.GetAcknowledgement().GetShard() != "-80" ||
 		got.GetAcknowledgement().GetBy() != "ann" {
 		t.Errorf("%v", got)
 	}
 	for _, r := range mustCall(t, b.ListRecoveries,
-		&controlv1.ListRecoveriesRequest{Keyspace: proto.String("shop"), Shard: proto.String("-80")}).GetRecoveries() {
+		&controlv1.ListRecoveriesRequest{Keyspace: new("shop"), Shard: new("-80")}).GetRecoveries() {
 		if !r.GetAcknowledged() {
 			t.Errorf("%s is not acknowledged", r.GetId())
 		}
@@ -250,10 +250,10 @@ func TestAllowRecovery(t *testing.T) {
 
 func TestModesAndMaintenance(t *testing.T) {
 	b := newOrchFixture(t, nil)
-	by, shop := proto.String("ann"), &orchv1.Scope{Keyspace: proto.String("shop")}
-	shard := &orchv1.Scope{Keyspace: proto.String("shop"), Shard: proto.String("-80")}
-	mustCall(t, b.SetMode, &controlv1.SetModeRequest{Scope: shop, Observe: proto.Bool(true), By: by})
-	mustCall(t, b.SetMode, &controlv1.SetModeRequest{Scope: shard, Observe: proto.Bool(false), By: by})
+	by, shop := new("ann"), &orchv1.Scope{Keyspace: new("shop")}
+	shard := &orchv1.Scope{Keyspace: new("shop"), Shard: new("-80")}
+	mustCall(t, b.SetMode, &controlv1.SetModeRequest{Scope: shop, Observe: new(true), By: by})
+	mustCall(t, b.SetMode, &controlv1.SetModeRequest{Scope: shard, Observe: new(false), By: by})
 	if got := mustCall(t, b.GetPolicy, &controlv1.GetPolicyRequest{}).GetModes(); len(got) != 2 ||
 		!got[0].GetObserve() || got[1].GetObserve() {
 		t.Errorf("modes %v", got)
@@ -262,14 +262,14 @@ func TestModesAndMaintenance(t *testing.T) {
 		t.Errorf("modes %v", got)
 	}
 	wantErrorCode(t, errcode.RecordMissing, b.SetMode,
-		&controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: proto.String("none")}, By: by})
+		&controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: new("none")}, By: by})
 	wantErrorCode(t, errcode.RecordMissing, b.SetMode, &controlv1.SetModeRequest{
-		Scope: &orchv1.Scope{Keyspace: proto.String("shop"), Shard: proto.String("c0-")}, By: by,
+		Scope: &orchv1.Scope{Keyspace: new("shop"), Shard: new("c0-")}, By: by,
 	})
 
 	start := func(s *orchv1.Scope, change func(*controlv1.StartMaintenanceRequest)) *controlv1.StartMaintenanceRequest {
 		req := &controlv1.StartMaintenanceRequest{
-			Scope: s, Duration: durationpb.New(time.Hour), Owner: by, Reason: proto.String("disks"),
+			Scope: s, Duration: durationpb.New(time.Hour), Owner: by, Reason: new("disks"),
 		}
 		if change != nil {
 			change(req)
@@ -278,7 +278,7 @@ func TestModesAndMaintenance(t *testing.T) {
 	}
 	first := mustCall(t, b.StartMaintenance, start(shard, nil)).GetWindow()
 	second := mustCall(t, b.StartMaintenance, start(nil, func(r *controlv1.StartMaintenanceRequest) {
-		r.Duration, r.Until, r.Freeze = nil, timestamppb.New(b.now.Add(2*time.Hour)), proto.Bool(true)
+		r.Duration, r.Until, r.Freeze = nil, timestamppb.New(b.now.Add(2*time.Hour)), new(true)
 	})).GetWindow()
 	if !first.GetUntil().AsTime().Equal(b.now.Add(time.Hour)) || first.GetFreeze() || !second.GetFreeze() ||
 		first.GetId() == second.GetId() {
@@ -293,7 +293,7 @@ func TestModesAndMaintenance(t *testing.T) {
 	wantErrorCode(t, errcode.PolicyInvalid, b.StartMaintenance,
 		start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Duration = durationpb.New(1000 * time.Hour) }))
 	wantErrorCode(t, errcode.RecordMissing, b.EndMaintenance,
-		&controlv1.EndMaintenanceRequest{Id: proto.String("m0"), By: by})
+		&controlv1.EndMaintenanceRequest{Id: new("m0"), By: by})
 	b.now = b.now.Add(90 * time.Minute)
 	if got := mustCall(t, b.GetPolicy, &controlv1.GetPolicyRequest{}).GetWindows(); len(got) != 1 ||
 		got[0].GetId() != second.GetId() {
@@ -355,11 +355,11 @@ func TestListFindings(t *testing.T) {
 		t.Errorf("facts %v, %v", a, u)
 	}
 	if one := mustCall(t, b.ListFindings, &controlv1.ListFindingsRequest{
-		Keyspace: proto.String("shop"), Shard: proto.String("80-"),
+		Keyspace: new("shop"), Shard: new("80-"),
 	}); len(one.GetShards()) != 1 {
 		t.Errorf("%v", one)
 	}
 	wantErrorCode(t, errcode.RecordMissing, b.ListFindings,
-		&controlv1.ListFindingsRequest{Keyspace: proto.String("none")})
+		&controlv1.ListFindingsRequest{Keyspace: new("none")})
 	wantErrorCode(t, errcode.RefusedByState, newOrchFixture(t, nil).ListFindings, &controlv1.ListFindingsRequest{})
 }

@@ -17,8 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // quorumStore blocks all reads once lost is set, like etcd without a quorum.
@@ -51,7 +49,7 @@ func TestWithoutQuorum(t *testing.T) {
 		defer store.Close()
 		log := slog.New(slog.DiscardHandler)
 		tp := topo.New(store).WithLogger(log)
-		if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}); err != nil {
+		if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: new("shop")}); err != nil {
 			t.Fatal(err)
 		}
 		dialer := discovery.NewDialer(nil)

@@ -21,7 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
@@ -149,16 +148,16 @@ func (s OrchestratorService) summarizeRecovery(
 	case w.GetWaitingFor() != "":
 		r.Reason = w.WaitingFor
 	case w.GetState() == workflowv1.State_STATE_DECLINED:
-		r.Reason = proto.String(w.GetEvidence().GetDecision())
+		r.Reason = new(w.GetEvidence().GetDecision())
 	case w.GetOperation().GetError() != "":
-		r.Reason = proto.String(w.GetOperation().GetError())
+		r.Reason = new(w.GetOperation().GetError())
 	case writes == recovery.WriteAwaited && s.WriteObstacle != nil:
 		r.Reason = new(result.Reason + ": " + s.WriteObstacle(spec))
 	case result.Reason != "":
 		r.Reason = &result.Reason
 	}
 	if w.GetState() == workflowv1.State_STATE_FAILED {
-		r.Acknowledged = proto.Bool(policy.Acknowledged(orchPolicy, spec.GetKeyspace(), spec.GetShard(), e.Revision,
+		r.Acknowledged = new(policy.Acknowledged(orchPolicy, spec.GetKeyspace(), spec.GetShard(), e.Revision,
 			w.GetUpdatedAt().AsTime()))
 	}
 	return r
@@ -239,7 +238,7 @@ func (s OrchestratorService) AcknowledgeRecovery(
 		return nil, err
 	}
 	for _, r := range failed {
-		r.Acknowledged = proto.Bool(true)
+		r.Acknowledged = new(true)
 	}
 	return connect.NewResponse(&controlv1.AcknowledgeRecoveryResponse{
 		Acknowledgement: cleared, Recoveries: recoveryProtos(failed),

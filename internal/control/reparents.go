@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
@@ -188,7 +187,7 @@ func (s *Server) reparent(
 	now := time.Now()
 	path := keyspace + "/" + shard
 	spec := &orchv1.RecoverySpec{
-		Keyspace: &keyspace, Shard: &shard, Term: proto.Uint64(rec.GetTerm()), Force: &params.force,
+		Keyspace: &keyspace, Shard: &shard, Term: new(rec.GetTerm()), Force: &params.force,
 		Timeout: params.timeout,
 	}
 	if params.primary != "" {

@@ -6,7 +6,6 @@ import (
 	"strconv"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -121,9 +120,9 @@ func (s ReshardService) FindOrphans(
 		msg := &controlv1.Orphan{Kind: &l.Kind, Location: &l.Where, Description: &l.What, Hint: &l.Hint, Kept: &l.Kept}
 		if req.Msg.GetRemove() && l.Remove != nil {
 			err := l.Remove(ctx)
-			msg.Removed = proto.Bool(err == nil)
+			msg.Removed = new(err == nil)
 			if err != nil {
-				msg.Error = proto.String(err.Error())
+				msg.Error = new(err.Error())
 			}
 		}
 		out.Orphans = append(out.Orphans, msg)

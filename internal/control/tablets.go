@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -339,7 +338,7 @@ func (s fleetService) StopTablet(
 	ctx, cancel := s.whileServerRuns(ctx, rec)
 	defer cancel()
 	res, err := s.Agents.Agent(rec).StopServer(ctx,
-		connect.NewRequest(&tabletv1.StopServerRequest{Fast: m.Fast, KeepDown: proto.Bool(true)}))
+		connect.NewRequest(&tabletv1.StopServerRequest{Fast: m.Fast, KeepDown: new(true)}))
 	if err != nil {
 		return nil, serverCallError(ctx, rec, err)
 	}

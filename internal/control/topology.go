@@ -9,7 +9,6 @@ import (
 
 	"connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
@@ -68,8 +67,8 @@ func describeSuspension(phase lineage.Phase, reasons []string) *controlv1.Findin
 		}
 	}
 	return &controlv1.Finding{
-		Severity: doctor.Failure.Enum(), Code: &code, Scope: proto.String("cluster"), Hint: &next,
-		Message: proto.String(cause + "; running primaries and gateways keep serving, but no failover can run"),
+		Severity: doctor.Failure.Enum(), Code: &code, Scope: new("cluster"), Hint: &next,
+		Message: new(cause + "; running primaries and gateways keep serving, but no failover can run"),
 	}
 }
 
@@ -188,7 +187,7 @@ func (s topologyService) ImportTopology(
 	if err != nil {
 		return nil, err
 	}
-	resp := &controlv1.ImportTopologyResponse{AlreadyImported: proto.Bool(plan == nil)}
+	resp := &controlv1.ImportTopologyResponse{AlreadyImported: new(plan == nil)}
 	if plan != nil {
 		resp.Corrections = plan.Corrections
 		if len(plan.Unproven) > 0 {

@@ -3,6 +3,7 @@ package control
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -60,9 +61,7 @@ func (s keyspaceService) ApplyVSchema(
 		return nil, err
 	}
 	after := make(map[string]vschema.Input, len(before))
-	for name, in := range before {
-		after[name] = in
-	}
+	maps.Copy(after, before)
 	after[m.GetDatabase()] = before[m.GetDatabase()].WithJSON(text)
 	warnings, err := schema.CheckVSchemaChange(before, after, rules.GetJson(), rules.GetJson(), m.GetDatabase())
 	if err != nil {
@@ -161,7 +160,7 @@ func (s clusterService) GetRoutingRules(
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&controlv1.GetRoutingRulesResponse{Json: proto.String(rec.GetJson()), Revision: &rev}),
+	return connect.NewResponse(&controlv1.GetRoutingRulesResponse{Json: new(rec.GetJson()), Revision: &rev}),
 		nil
 }
 

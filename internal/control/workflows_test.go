@@ -70,14 +70,14 @@ func TestWorkflows(t *testing.T) {
 		t.Errorf("got %v", w)
 	}
 	list := call(t, a.workflows.ListWorkflows,
-		&controlv1.ListWorkflowsRequest{Kind: proto.String("slow")}).GetWorkflows()
+		&controlv1.ListWorkflowsRequest{Kind: new("slow")}).GetWorkflows()
 	if len(list) != 2 || list[0].Facts != nil || list[0].GetOperation().Steps != nil ||
 		list[0].GetOperation().GetName() == "" {
 		t.Errorf("list %v", list)
 	}
 	if n := len(
 		call(t, a.workflows.ListWorkflows,
-			&controlv1.ListWorkflowsRequest{Keyspace: proto.String("other")}).GetWorkflows()); n != 0 {
+			&controlv1.ListWorkflowsRequest{Keyspace: new("other")}).GetWorkflows()); n != 0 {
 		t.Errorf("listed %d workflows for another keyspace, want 0", n)
 	}
 	// If nothing changes, a long poll returns the unchanged record when it times out.
@@ -93,7 +93,7 @@ func TestWorkflows(t *testing.T) {
 	awaitWorkflowState(t, a, id, workflowv1.State_STATE_RUNNING)
 	for range 2 {
 		call(t, a.workflows.CancelWorkflow, &controlv1.CancelWorkflowRequest{
-			Id: proto.String(id), By: proto.String("bob"),
+			Id: proto.String(id), By: new("bob"),
 		})
 	}
 	awaitWorkflowState(t, a, id, workflowv1.State_STATE_CANCELLED)
@@ -105,14 +105,14 @@ func TestWorkflows(t *testing.T) {
 	wantRPCError(t, connect.CodeFailedPrecondition, a.workflows.PauseWorkflow,
 		&controlv1.PauseWorkflowRequest{Id: proto.String(id)})
 	wantRPCError(t, connect.CodeNotFound, a.workflows.GetWorkflow,
-		&controlv1.GetWorkflowRequest{Id: proto.String("shop.none")})
+		&controlv1.GetWorkflowRequest{Id: new("shop.none")})
 	wantRPCError(t, connect.CodeNotFound, a.workflows.ResumeWorkflow,
-		&controlv1.ResumeWorkflowRequest{Id: proto.String("shop.none")})
+		&controlv1.ResumeWorkflowRequest{Id: new("shop.none")})
 	wantRPCError(t, connect.CodeInvalidArgument, a.workflows.GetWorkflow,
-		&controlv1.GetWorkflowRequest{Id: proto.String("nonsense")})
+		&controlv1.GetWorkflowRequest{Id: new("nonsense")})
 	if n := len(
 		call(t, a.workflows.ListWorkflows,
-			&controlv1.ListWorkflowsRequest{Finished: proto.Bool(true)}).GetWorkflows()); n != 2 {
+			&controlv1.ListWorkflowsRequest{Finished: new(true)}).GetWorkflows()); n != 2 {
 		t.Errorf("listed %d workflows including finished ones, want 2", n)
 	}
 }

@@ -291,18 +291,18 @@ func (b *fixture) catalogLookups(t *testing.T) {
 func (b *fixture) catalogServersDown(t *testing.T) {
 	ctx, top, dead := t.Context(), b.gw.topo, servers.FreePort(t)
 	run(t, b.direct(t, 0, ""), "CREATE DATABASE real_name; CREATE TABLE real_name.t (a int)")
-	errs := []error{top.CreateKeyspace(ctx, &topov1.Keyspace{Name: ptr("frail"), DbName: ptr("real_name")})}
+	errs := []error{top.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("frail"), DbName: new("real_name")})}
 	for i, port := range []int{dead, dead, b.servers[0].Port} {
 		shard, uid := []string{"-80", "80-", "-80"}[i], uint32(200+i)
 		if port == dead {
 			errs = append(errs, top.CreateShard(ctx, &topov1.Shard{
-				Keyspace: ptr("frail"), Name: &shard, Term: ptr(uint64(1)), Primary: ptr(topo.Alias("zone1", uid)),
-				Serving: ptr(true),
+				Keyspace: new("frail"), Name: &shard, Term: new(uint64(1)), Primary: new(topo.Alias("zone1", uid)),
+				Serving: new(true),
 			}))
 		}
 		errs = append(errs, top.CreateTablet(ctx, &topov1.Tablet{
-			Alias: ptr(topo.Alias("zone1", uid)), Cell: ptr("zone1"), Uid: &uid, Keyspace: ptr("frail"), Shard: &shard,
-			Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: ptr("127.0.0.1"), MysqlPort: ptr(uint32(port)),
+			Alias: new(topo.Alias("zone1", uid)), Cell: new("zone1"), Uid: &uid, Keyspace: new("frail"), Shard: &shard,
+			Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: new("127.0.0.1"), MysqlPort: new(uint32(port)),
 		}))
 	}
 	if err := errors.Join(errs...); err != nil {
@@ -310,7 +310,7 @@ func (b *fixture) catalogServersDown(t *testing.T) {
 	}
 	awaitCatalog(t, "the replica's schema", func() bool { return b.schemaOf("frail").Table("t") != nil })
 	if err := top.UpdateShard(ctx, "frail", "-80", func(s *topov1.Shard) error {
-		s.Term, s.Primary = ptr(uint64(2)), ptr(topo.Alias("zone1", 202))
+		s.Term, s.Primary = new(uint64(2)), new(topo.Alias("zone1", 202))
 		return nil
 	}); err != nil {
 		t.Fatal(err)

@@ -13,7 +13,7 @@ func (b *fixture) killAllSessions(t *testing.T, server int) {
 	t.Helper()
 	d := b.direct(t, server, "")
 	d.SetMaxOpenConns(1)
-	for _, id := range strings.Fields(rows(t, d,
+	for id := range strings.FieldsSeq(rows(t, d,
 		"SELECT id FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND user NOT IN ('system user', "+
 			"'event_scheduler') AND command IN ('Sleep', 'Query', 'Execute')")) {
 		// A session may not be in Sleep yet after responding.

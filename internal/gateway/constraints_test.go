@@ -30,7 +30,7 @@ func TestConstraints(t *testing.T) {
 		mustExec(t, connect(t, single.Addr, ""), "CREATE DATABASE shop")
 		_, rev, err := b.topo.VSchema(t.Context(), "shop")
 		if err == nil {
-			_, err = b.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{Json: ptr(constraintsVSchema)}, rev)
+			_, err = b.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{Json: new(constraintsVSchema)}, rev)
 		}
 		if err != nil {
 			t.Fatal(err)

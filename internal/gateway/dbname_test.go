@@ -20,15 +20,15 @@ func (b *fixture) databaseName(t *testing.T, reference string) {
 	host, port, _ := net.SplitHostPort(server.Addr)
 	n, _ := strconv.Atoi(port)
 	if err := errors.Join(
-		b.topo.CreateKeyspace(ctx, &topov1.Keyspace{Name: ptr("legacy"), DbName: ptr("olddb")}),
+		b.topo.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("legacy"), DbName: new("olddb")}),
 		b.topo.CreateShard(ctx, &topov1.Shard{
-			Keyspace: ptr("legacy"), Name: ptr("-"), Term: ptr(uint64(1)), Primary: ptr(alias), Serving: ptr(true),
+			Keyspace: new("legacy"), Name: new("-"), Term: new(uint64(1)), Primary: new(alias), Serving: new(true),
 		}),
-		b.topo.CreateShard(ctx, &topov1.Shard{Keyspace: ptr("legacy"), Name: ptr("-80")}),
+		b.topo.CreateShard(ctx, &topov1.Shard{Keyspace: new("legacy"), Name: new("-80")}),
 		b.topo.CreateTablet(ctx, &topov1.Tablet{
-			Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uint32(900)), Keyspace: ptr("legacy"), Shard: ptr("-"),
-			Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: ptr(host), MysqlPort: ptr(uint32(n)),
-			Flavor: ptr(b.flavor), ServerVersion: ptr(server.Version),
+			Alias: new(alias), Cell: new("zone1"), Uid: new(uint32(900)), Keyspace: new("legacy"), Shard: new("-"),
+			Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: new(host), MysqlPort: new(uint32(n)),
+			Flavor: new(b.flavor), ServerVersion: new(server.Version),
 		}),
 	); err != nil {
 		t.Fatal(err)

@@ -237,8 +237,7 @@ func runLine(c *client.Conn, line string) string {
 }
 
 func formatError(err error) string {
-	var my *wire.MySQLError
-	if errors.As(err, &my) {
+	if my, ok := errors.AsType[*wire.MySQLError](err); ok {
 		return fmt.Sprintf("error %d %s\n", my.Errno, my.State)
 	}
 	return "error: connection lost\n"

@@ -59,8 +59,6 @@ const shopVSchema = `{"sharded": true,
 const mainVSchema = `{"sharded": false,
  "tables": {"customer_seq": {"type": "sequence"}, "currency": {}}}`
 
-func ptr[T any](v T) *T { return &v }
-
 // forFlavorsOfTier is forEachFlavor, but leaves MariaDB to the full tier.
 func forFlavorsOfTier(t *testing.T, f func(t *testing.T, flavor string)) {
 	t.Helper()
@@ -200,8 +198,8 @@ func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo
 	// writes to both and to shop/80- fails if the last becomes its coordinator.
 	usual := []keyspaceLayout{{"main", mainVSchema, []string{"-"}}, {"shop", shopVSchema, []string{"-80", "80-"}}}
 	for _, ks := range append(usual, l.keyspaces...) {
-		must(top.CreateKeyspace(ctx, &topov1.Keyspace{Name: ptr(ks.name)}))
-		_, err := top.PutVSchema(ctx, ks.name, &topov1.VSchema{Json: ptr(ks.vschema)}, 0)
+		must(top.CreateKeyspace(ctx, &topov1.Keyspace{Name: new(ks.name)}))
+		_, err := top.PutVSchema(ctx, ks.name, &topov1.VSchema{Json: new(ks.vschema)}, 0)
 		must(err)
 		for i, sh := range ks.shards {
 			uid++
@@ -216,14 +214,14 @@ func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo
 			host, port, _ := net.SplitHostPort(addr)
 			n, _ := strconv.Atoi(port)
 			must(top.CreateShard(ctx, &topov1.Shard{
-				Keyspace: ptr(ks.name), Name: ptr(sh), Term: ptr(uint64(1)), Primary: ptr(alias), Serving: ptr(true),
+				Keyspace: new(ks.name), Name: new(sh), Term: new(uint64(1)), Primary: new(alias), Serving: new(true),
 			}))
 			must(top.CreateTablet(ctx, &topov1.Tablet{
-				Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uid), Keyspace: ptr(ks.name), Shard: ptr(sh),
-				Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: ptr(host), MysqlPort: ptr(uint32(n)),
-				Flavor: ptr(b.flavor), ServerVersion: ptr(b.servers[i].Version),
+				Alias: new(alias), Cell: new("zone1"), Uid: new(uid), Keyspace: new(ks.name), Shard: new(sh),
+				Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: new(host), MysqlPort: new(uint32(n)),
+				Flavor: new(b.flavor), ServerVersion: new(b.servers[i].Version),
 				// Without a managed server, every gateway would wait for one before it serves.
-				MysqlSocket: ptr(b.servers[i].Socket),
+				MysqlSocket: new(b.servers[i].Socket),
 			}))
 		}
 	}

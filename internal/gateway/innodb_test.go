@@ -31,7 +31,7 @@ func (b *fixture) innodbTables(t *testing.T) {
 	t.Run("all tables", func(t *testing.T) {
 		list := rows(t, b.direct(t, 0, ""), "SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = "+
 			"'information_schema' AND TABLE_NAME LIKE 'INNODB%' AND TABLE_NAME NOT REGEXP '_FT_|_RESET|_PAGE'")
-		for _, name := range strings.Fields(list) {
+		for name := range strings.FieldsSeq(list) {
 			expectAll(t, watcher, "SELECT * FROM information_schema."+name)
 			if _, err := watcher.Prepare(t.Context(), "SELECT * FROM information_schema."+name); err != nil {
 				t.Errorf("prepare a query of %s: %v", name, err)

@@ -52,7 +52,7 @@ type insertPair struct {
 func newInsertPair(t *testing.T, b *fixture) *insertPair {
 	_, version, err := b.topo.VSchema(t.Context(), "shop")
 	if err == nil {
-		_, err = b.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{Json: ptr(insertVSchema)}, version)
+		_, err = b.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{Json: new(insertVSchema)}, version)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -329,9 +329,9 @@ func (b *fixture) shardedTargets(t *testing.T) {
 	host, port := splitAddr(t, b.servers[1].Addr)
 	alias := topo.Alias("zone1", 200)
 	if err := b.gw.topo.CreateTablet(t.Context(), &topov1.Tablet{
-		Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uint32(200)), Keyspace: ptr("shop"), Shard: ptr("-80"),
-		Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: ptr(host), MysqlPort: ptr(port),
-		Flavor: ptr(b.flavor), ServerVersion: ptr(b.servers[1].Version),
+		Alias: new(alias), Cell: new("zone1"), Uid: new(uint32(200)), Keyspace: new("shop"), Shard: new("-80"),
+		Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: new(host), MysqlPort: new(port),
+		Flavor: new(b.flavor), ServerVersion: new(b.servers[1].Version),
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -601,7 +601,7 @@ func (b *fixture) replan(t *testing.T) {
 	old := b.gw.targets.Current().Version
 	changed := strings.Replace(shopVSchema, `"sbtest1": {"column_vindexes": [{"column": "id", "name": "hash"}]}`,
 		`"sbtest1": {"type": "reference"}`, 1)
-	if _, err := b.gw.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{Json: ptr(changed)}, rev); err != nil {
+	if _, err := b.gw.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{Json: new(changed)}, rev); err != nil {
 		t.Fatal(err)
 	}
 	b.awaitSnapshot(t, func() bool { return b.gw.targets.Current().Version > old })
@@ -611,14 +611,14 @@ func (b *fixture) replan(t *testing.T) {
 	host, port := splitAddr(t, b.servers[1].Addr)
 	alias := topo.Alias("zone1", 300)
 	if err := b.gw.topo.CreateTablet(t.Context(), &topov1.Tablet{
-		Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uint32(300)), Keyspace: ptr("main"), Shard: ptr("-"),
-		Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: ptr(host), MysqlPort: ptr(port),
-		Flavor: ptr(b.flavor), ServerVersion: ptr(b.servers[1].Version),
+		Alias: new(alias), Cell: new("zone1"), Uid: new(uint32(300)), Keyspace: new("main"), Shard: new("-"),
+		Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: new(host), MysqlPort: new(port),
+		Flavor: new(b.flavor), ServerVersion: new(b.servers[1].Version),
 	}); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.gw.topo.UpdateShard(t.Context(), "main", "-", func(s *topov1.Shard) error {
-		s.Primary, s.Term = ptr(alias), ptr(uint64(2))
+		s.Primary, s.Term = new(alias), new(uint64(2))
 		return nil
 	}); err != nil {
 		t.Fatal(err)

@@ -238,7 +238,7 @@ func (p *insertPair) retryWithAutocommitLookup(t *testing.T) {
 		retry.Poll(t.Context(), 10*time.Millisecond, func() (bool, error) {
 			return runLine(server, signals) != before || len(outcome) > 0, nil
 		}),
-		p.topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: ptr("another")}),
+		p.topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: new("another")}),
 	); err != nil {
 		t.Fatal(err)
 	}

@@ -5,8 +5,6 @@ import (
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // TestConflict checks that only one workflow at a time can move a set of rows, while many can copy
@@ -18,7 +16,7 @@ func TestConflict(t *testing.T) {
 	movement := func(from, to []*reshardv1.MovementEnd, table, into string) *reshardv1.Movement {
 		out := &reshardv1.Movement{Sources: from, Targets: to, Tables: []*reshardv1.MovedTable{{Name: &table}}}
 		if into != "" {
-			out.Tables[0].Into = proto.String(into)
+			out.Tables[0].Into = new(into)
 		}
 		return out
 	}

@@ -14,7 +14,7 @@ import (
 func parseBatch(table *move.Table, list ...string) *move.Batch {
 	row := func(text string) move.Row {
 		var values [][]byte
-		for _, v := range strings.Fields(text) {
+		for v := range strings.FieldsSeq(text) {
 			values = append(values, nil)
 			if v != "-" {
 				values[len(values)-1] = []byte(strings.ReplaceAll(v, "_", " "))

@@ -15,13 +15,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 // stopped stops a replica's threads, which is repaired by start_replication.
 func stopped(s *et.Shard) {
-	s.Status(et.Near).Replication.Applier = proto.String("No")
+	s.Status(et.Near).Replication.Applier = new("No")
 }
 
 // silent makes all tablets of the shard unreachable.
@@ -34,15 +33,15 @@ func silent(s *et.Shard) {
 // window returns a policy with a one-hour maintenance window.
 func window(freeze bool) *orchv1.Policy {
 	return &orchv1.Policy{Windows: []*orchv1.Window{{
-		Id: proto.String("w"), Freeze: &freeze, From: timestamppb.Now(),
-		Until: timestamppb.New(time.Now().Add(time.Hour)), Owner: proto.String("ann"), Reason: proto.String("a move"),
+		Id: new("w"), Freeze: &freeze, From: timestamppb.Now(),
+		Until: timestamppb.New(time.Now().Add(time.Hour)), Owner: new("ann"), Reason: new("a move"),
 	}}}
 }
 
 // startOtherRecovery records another running recovery for the shard.
 func startOtherRecovery(b *fixture) string {
 	w := b.record("shop.other-1", "planned_reparent",
-		&orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: proto.String("0")})
+		&orchv1.RecoverySpec{Keyspace: new("shop"), Shard: new("0")})
 	w.Reservations, w.State = []string{"recovery shop/0"}, workflowv1.State_STATE_RUNNING.Enum()
 	_, err := b.topo.CreateWorkflow(b.t.Context(), w)
 	b.must(err)
@@ -59,7 +58,7 @@ var declineCases = map[string]struct {
 	soon, late bool
 }{
 	"observe mode": {func(b *fixture) {
-		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}}})
+		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: new(true), By: new("ann")}}})
 		b.change(killPrimary)
 	}, "primary_server_dead", "the cluster is in observe mode (set by ann)", true, false},
 	"freeze": {func(b *fixture) { b.setPolicy(window(true)); b.change(killPrimary) }, "primary_server_dead",
@@ -108,7 +107,7 @@ var declineCases = map[string]struct {
 	"another finding comes first": {func(b *fixture) {
 		b.change(func(s *et.Shard) {
 			stopped(s)
-			s.Status(et.Near).Server.Executed = proto.String(s.GTIDs(10, 2, 1))
+			s.Status(et.Near).Server.Executed = new(s.GTIDs(10, 2, 1))
 		})
 	}, "replica_stopped", "must be resolved first", false, false},
 	"primary health is unknown": {func(b *fixture) { b.change(silent) }, "primary_server_dead",
@@ -168,7 +167,7 @@ func TestDeclineReasons(t *testing.T) {
 // time, last time and count, and is not written on every pass.
 func TestFlappingFindingHasOneRecord(t *testing.T) {
 	runFixture(t, func(b *fixture) {
-		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}}})
+		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: new(true), By: new("ann")}}})
 		b.advance(time.Second)
 		began := time.Now()
 		const rounds = 3
@@ -200,7 +199,7 @@ func TestFlappingFindingHasOneRecord(t *testing.T) {
 func TestPersistentDeclineIsRefreshed(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	runFixture(t, func(b *fixture) {
-		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}}})
+		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: new(true), By: new("ann")}}})
 		b.change(killPrimary)
 		b.advance(6 * time.Minute)
 		w := b.declined()
@@ -215,7 +214,7 @@ func TestPersistentDeclineIsRefreshed(t *testing.T) {
 func TestFailedDeclineWriteIsRetried(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	runFixture(t, func(b *fixture) {
-		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}}})
+		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: new(true), By: new("ann")}}})
 		b.locked(func() { b.failWrites = true })
 		b.change(killPrimary)
 		b.advance(90 * time.Second)

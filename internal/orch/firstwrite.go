@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -140,9 +141,7 @@ func (l *Orchestrator) observeShard(spec *orchv1.RecoverySpec) (shard *topov1.Sh
 // recordWriteResult adds a result to a recovery's finished record and announces it.
 func (l *Orchestrator) recordWriteResult(ctx context.Context, a policy.AwaitingWrite, result workflow.Facts) error {
 	w := proto.CloneOf(a.Record)
-	for name, v := range result {
-		w.Facts[name] = v
-	}
+	maps.Copy(w.Facts, result)
 	delete(w.Facts, recovery.FactNotWritable) // the result supersedes it
 	err := l.cfg.Topo.PutFinishedWorkflow(ctx, w, a.Revision)
 	// Another node has recorded it, or this one has and its cache is behind.

@@ -121,7 +121,7 @@ func newFixture(t *testing.T) *fixture {
 	b.topo = topo.New(b.store).WithLogger(slog.New(slog.NewTextHandler(io.Discard, nil)))
 	ctx := t.Context()
 	b.must(b.topo.CreateKeyspace(ctx, b.shard.Keyspace))
-	b.must(b.topo.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("0")}))
+	b.must(b.topo.CreateShard(ctx, &topov1.Shard{Keyspace: new("shop"), Name: new("0")}))
 	b.must(b.topo.UpdateShard(ctx, "shop", "0", func(rec *topov1.Shard) error {
 		rec.Primary, rec.Term = proto.String(et.Primary), proto.Uint64(et.Term)
 		return nil

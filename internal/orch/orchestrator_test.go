@@ -129,7 +129,7 @@ func TestFailedEmergencyBacksOff(t *testing.T) {
 		}
 		b.setPolicy(&orchv1.Policy{
 			Acknowledgements: []*orchv1.Acknowledgement{
-				{Keyspace: proto.String("shop"), Shard: proto.String("0"), Revision: proto.Int64(math.MaxInt64)},
+				{Keyspace: new("shop"), Shard: new("0"), Revision: proto.Int64(math.MaxInt64)},
 			},
 		})
 		b.wantOne("emergency_reparent", time.Second)
@@ -140,7 +140,7 @@ func TestFailedEmergencyBacksOff(t *testing.T) {
 // once.
 func TestObserveMode(t *testing.T) {
 	runFixture(t, func(b *fixture) {
-		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}}})
+		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: new(true), By: new("ann")}}})
 		b.advance(time.Second)
 		b.change(killPrimary)
 		b.wantNone(5 * time.Minute)
@@ -169,7 +169,7 @@ func TestWindows(t *testing.T) {
 				"orchestrator maintenance end w\")",
 		},
 		"under maintenance": {
-			change: func(s *et.Shard) { s.Status(et.Near).Replication.Configured = proto.Bool(false) },
+			change: func(s *et.Shard) { s.Status(et.Near).Replication.Configured = new(false) },
 			action: "set_source",
 			want: "the cluster is under maintenance until 2000-01-01 00:02:05Z by ann: a move (end it with \"pelorus " +
 				"orchestrator maintenance end w\")",
@@ -178,9 +178,9 @@ func TestWindows(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runFixture(t, func(b *fixture) {
 				b.setPolicy(&orchv1.Policy{Windows: []*orchv1.Window{{
-					Id: proto.String("w"), Freeze: &test.freeze, From: timestamppb.Now(),
+					Id: new("w"), Freeze: &test.freeze, From: timestamppb.Now(),
 					Until: timestamppb.New(time.Now().Add(2 * time.Minute)),
-					Owner: proto.String("ann"), Reason: proto.String("a move"),
+					Owner: new("ann"), Reason: new("a move"),
 				}}})
 				b.advance(time.Second)
 				b.change(test.change)

@@ -17,8 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
-
-	"google.golang.org/protobuf/proto"
 )
 
 func shardKeys() []string {
@@ -128,7 +126,7 @@ func newCluster(t *testing.T, names ...string) *cluster {
 func (c *cluster) start(name string, capabilities ...string) {
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	rec := &orchv1.ControlNode{
-		Name: &name, Release: proto.String(c.release), Capabilities: &orchv1.Capabilities{Names: capabilities},
+		Name: &name, Release: new(c.release), Capabilities: &orchv1.Capabilities{Names: capabilities},
 	}
 	m := orch.NewMember(topo.New(c.store).WithLogger(log), rec, log)
 	ctx, cancel := context.WithCancel(context.Background())

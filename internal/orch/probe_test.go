@@ -10,8 +10,6 @@ import (
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/orch"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // TestProber checks that a server that rejects clients counts as reachable, and that one that
@@ -34,8 +32,8 @@ func TestProber(t *testing.T) {
 			}()
 		}
 		return &topov1.Tablet{
-			Alias: proto.String("zone1-1"), Host: proto.String("127.0.0.1"),
-			MysqlPort: proto.Uint32(uint32(ln.Addr().(*net.TCPAddr).Port)),
+			Alias: new("zone1-1"), Host: new("127.0.0.1"),
+			MysqlPort: new(uint32(ln.Addr().(*net.TCPAddr).Port)),
 		}
 	}
 	full := "\xff\x10\x04Too many connections" // error 1040, sent by both flavors instead of a handshake

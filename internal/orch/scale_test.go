@@ -65,7 +65,7 @@ func serverPort(i int, name string) uint32 { return 10_000 + tabletUID(i, name) 
 // shardAt returns the simulated state of shard i, with unique aliases and addresses.
 func shardAt(i int) *et.Shard {
 	s := et.New("mysql")
-	rename := func(name *string) *string { return proto.String(alias(i, *name)) }
+	rename := func(name *string) *string { return new(alias(i, *name)) }
 	for _, name := range tabletsOf() {
 		st := s.Status(name)
 		st.Alias, st.PrimaryAlias = rename(st.Alias), rename(st.PrimaryAlias)
@@ -73,7 +73,7 @@ func shardAt(i int) *et.Shard {
 			return p.GetAlias() == et.Reader
 		})
 		if r := st.Replication; r.GetConfigured() {
-			r.SourceHost, r.SourcePort = proto.String("127.0.0.1"), proto.Uint32(serverPort(i, et.Primary))
+			r.SourceHost, r.SourcePort = new("127.0.0.1"), new(serverPort(i, et.Primary))
 		}
 	}
 	return s
@@ -108,7 +108,7 @@ func (s simulatedAgent) WatchStatus(
 		s.all.mu.Unlock()
 		status.TakenAt = timestamppb.Now()
 		for _, p := range status.GetPeers().GetList() {
-			p.Alias = proto.String(alias(s.shard, p.GetAlias()))
+			p.Alias = new(alias(s.shard, p.GetAlias()))
 		}
 		if r := status.GetReplication(); r.GetLastHeartbeatAt() != nil {
 			r.LastHeartbeatAt = status.TakenAt
@@ -153,7 +153,7 @@ func runAgents(shards int) error {
 	}
 	in := bufio.NewScanner(os.Stdin)
 	for in.Scan() {
-		for _, word := range strings.Fields(in.Text()) {
+		for word := range strings.FieldsSeq(in.Text()) {
 			i, err := strconv.Atoi(word)
 			if err != nil {
 				return err
@@ -356,11 +356,11 @@ func (n *node) records(shards int, ports [][]int) *topo.Topo {
 		for j, name := range tabletsOf() {
 			uid := tabletUID(i, name)
 			must(tp.CreateTablet(ctx, &topov1.Tablet{
-				Alias: proto.String(alias(i, name)), Cell: proto.String("zone1"), Uid: &uid, Keyspace: &keyspace,
+				Alias: new(alias(i, name)), Cell: new("zone1"), Uid: &uid, Keyspace: &keyspace,
 				Shard: &shard, Type: seen.Record(name).Type,
-				Host: proto.String("127.0.0.1"), MysqlPort: proto.Uint32(serverPort(i, name)),
-				AgentPort: proto.Uint32(uint32(ports[i][j])),
-				Flavor:    proto.String("mysql"), ServerVersion: seen.Record(name).ServerVersion,
+				Host: new("127.0.0.1"), MysqlPort: new(serverPort(i, name)),
+				AgentPort: new(uint32(ports[i][j])),
+				Flavor:    new("mysql"), ServerVersion: seen.Record(name).ServerVersion,
 			}))
 		}
 		must(tp.AcquireLease(ctx, keyspace, shard, &topov1.Lease{Alias: &primary, Term: proto.Uint64(et.Term)}, lease))

@@ -24,7 +24,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
@@ -149,8 +148,8 @@ func (w *watcher) subject(f analysis.Finding) string {
 // spec builds the spec of a started or declined recovery.
 func (w *watcher) spec(in decision.Input, f analysis.Finding, statements []string) *orchv1.RecoverySpec {
 	s := &orchv1.RecoverySpec{
-		Keyspace: &w.keyspace, Shard: &w.shard, Term: proto.Uint64(in.Evidence.Shard.GetTerm()),
-		Cause: proto.String(string(f.Code)), Statements: statements,
+		Keyspace: &w.keyspace, Shard: &w.shard, Term: new(in.Evidence.Shard.GetTerm()),
+		Cause: new(string(f.Code)), Statements: statements,
 	}
 	if f.Tablet != "" {
 		s.Tablet = &f.Tablet
@@ -167,14 +166,14 @@ func (w *watcher) spec(in decision.Input, f analysis.Finding, statements []strin
 // times, the unknown facts, and the rejected alternatives.
 func (w *watcher) evidence(d decision.Decided, all []decision.Decided, decided string) *workflowv1.Evidence {
 	e := &workflowv1.Evidence{
-		Problem: proto.String(string(d.Code)), Scope: proto.String(w.subject(d.Finding)), Decision: &decided,
+		Problem: new(string(d.Code)), Scope: new(w.subject(d.Finding)), Decision: &decided,
 	}
 	for _, u := range d.Facts {
 		if !u.Known {
 			e.Unknown = append(e.Unknown, u.String())
 			continue
 		}
-		o := &workflowv1.Observation{Fact: proto.String(u.Subject + " " + u.Name), Value: &u.Value, Source: &u.Source}
+		o := &workflowv1.Observation{Fact: new(u.Subject + " " + u.Name), Value: &u.Value, Source: &u.Source}
 		if !u.At.IsZero() {
 			o.At = timestamppb.New(u.At)
 		}
@@ -185,8 +184,8 @@ func (w *watcher) evidence(d decision.Decided, all []decision.Decided, decided s
 			continue
 		}
 		e.Alternatives = append(e.Alternatives, &workflowv1.Alternative{
-			What:   proto.String(fmt.Sprintf("%s of %s for %s", other.Action, w.subject(other.Finding), other.Code)),
-			WhyNot: proto.String(other.Decision.Reason),
+			What:   new(fmt.Sprintf("%s of %s for %s", other.Action, w.subject(other.Finding), other.Code)),
+			WhyNot: new(other.Decision.Reason),
 		})
 	}
 	return e

@@ -17,8 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // peerNode is one of several control nodes that watch the fixture's shard. A partitioned node
@@ -62,7 +60,7 @@ func (b *fixture) startPeers(partitioned bool) (owner, other *peerNode, stop fun
 	for _, name := range names {
 		c := &peerNode{fixture: b, partitioned: partitioned && name == orch.Owner(names, "shop/0")}
 		c.Member = orch.NewMember(b.topo, &orchv1.ControlNode{
-			Name: proto.String(name), Capabilities: &orchv1.Capabilities{Names: []string{orch.CapabilityOrchestrator}},
+			Name: new(name), Capabilities: &orchv1.Capabilities{Names: []string{orch.CapabilityOrchestrator}},
 		}, log)
 		var err error
 		c.loop, err = orch.New(orch.Config{

@@ -30,7 +30,7 @@ func TestAcquireLease(t *testing.T) {
 		id, err := tp.Grant(ctx, time.Minute)
 		must(t, err)
 		return id, tp.AcquireLease(ctx, "shop", "-80",
-			&topov1.Lease{Alias: &alias, Term: &term, Incarnation: proto.String("x")}, id)
+			&topov1.Lease{Alias: &alias, Term: &term, Incarnation: new("x")}, id)
 	}
 	wantGone := func(want bool) {
 		t.Helper()
@@ -204,12 +204,12 @@ func TestReparentInProgress(t *testing.T) {
 	lock.Unlock()
 	want(false)
 	_, err = tp.CreateWorkflow(ctx, &workflowv1.Workflow{
-		Id: proto.String("shop.one"), Reservations: []string{topo.RecoveryReservation("shop", "80-")},
+		Id: new("shop.one"), Reservations: []string{topo.RecoveryReservation("shop", "80-")},
 	})
 	must(t, err)
 	want(false)
 	_, err = tp.CreateWorkflow(ctx, &workflowv1.Workflow{
-		Id: proto.String("shop.two"), Reservations: []string{topo.RecoveryReservation("shop", "-80")},
+		Id: new("shop.two"), Reservations: []string{topo.RecoveryReservation("shop", "-80")},
 	})
 	must(t, err)
 	want(true)

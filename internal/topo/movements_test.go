@@ -5,8 +5,6 @@ import (
 	"log/slog"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
@@ -23,7 +21,7 @@ func TestMovements(t *testing.T) {
 		m := &reshardv1.Movement{Workflow: &id}
 		for _, s := range shards {
 			m.PendingCleanups = append(m.PendingCleanups,
-				&reshardv1.PendingCleanup{Keyspace: proto.String("shop"), Shard: &s})
+				&reshardv1.PendingCleanup{Keyspace: new("shop"), Shard: &s})
 		}
 		return m
 	}

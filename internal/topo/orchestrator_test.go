@@ -20,7 +20,7 @@ func TestPolicy(t *testing.T) {
 	await(t, views, "the empty policy", func(p *orchv1.Policy) bool { return len(p.Modes) == 0 })
 	observe := func(by string) func(*orchv1.Policy) error {
 		return func(p *orchv1.Policy) error {
-			p.Modes = append(p.Modes, &orchv1.Mode{Observe: proto.Bool(true), By: &by})
+			p.Modes = append(p.Modes, &orchv1.Mode{Observe: new(true), By: &by})
 			return nil
 		}
 	}
@@ -54,11 +54,11 @@ func TestNodeRecordExpiresWithLease(t *testing.T) {
 	views := tp.WatchNodes(ctx)
 	id, err := tp.Grant(ctx, time.Minute)
 	must(t, err)
-	wantErr(t, tp.RegisterNode(ctx, &orchv1.ControlNode{Name: proto.String("a\nb")}, id), topo.ErrInvalid)
+	wantErr(t, tp.RegisterNode(ctx, &orchv1.ControlNode{Name: new("a\nb")}, id), topo.ErrInvalid)
 	must(t,
-		tp.RegisterNode(ctx, &orchv1.ControlNode{Name: proto.String("control a:1"), Release: proto.String("1")}, id))
+		tp.RegisterNode(ctx, &orchv1.ControlNode{Name: new("control a:1"), Release: new("1")}, id))
 	must(t,
-		tp.RegisterNode(ctx, &orchv1.ControlNode{Name: proto.String("control a:1"), Release: proto.String("2")}, id))
+		tp.RegisterNode(ctx, &orchv1.ControlNode{Name: new("control a:1"), Release: new("2")}, id))
 	await(t, views, "the node", func(n []*orchv1.ControlNode) bool { return len(n) == 1 && n[0].GetRelease() == "2" })
 	nodes, err := tp.Nodes(ctx)
 	must(t, err)
@@ -74,7 +74,7 @@ func TestWatchWorkflows(t *testing.T) {
 	ctx := t.Context()
 	views := tp.WatchWorkflows(ctx)
 	w := &workflowv1.Workflow{
-		Id: proto.String("shop.one"), Reservations: []string{"recovery shop/-80"}, CreatedAt: timestamppb.Now(),
+		Id: new("shop.one"), Reservations: []string{"recovery shop/-80"}, CreatedAt: timestamppb.Now(),
 	}
 	rev, err := tp.CreateWorkflow(ctx, w)
 	must(t, err)

@@ -25,7 +25,7 @@ type restoredStore struct {
 func (s *restoredStore) List(_ context.Context, key string) ([]topo.KV, int64, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	value, err := proto.Marshal(&topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("0"), Term: &s.term})
+	value, err := proto.Marshal(&topov1.Shard{Keyspace: new("shop"), Name: new("0"), Term: &s.term})
 	return []topo.KV{{Key: key + "record", Value: value, ModRevision: 7}}, s.rev, err
 }
 

@@ -4,8 +4,6 @@ import (
 	"slices"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // Serves reports whether the shard serves traffic for tablet type t.
@@ -30,7 +28,7 @@ func SetServing(rec *topov1.Shard, serves bool, types ...topov1.TabletType) {
 	}
 	primary, replica, rdonly := next(topov1.TabletType_TABLET_TYPE_PRIMARY),
 		next(topov1.TabletType_TABLET_TYPE_REPLICA), next(topov1.TabletType_TABLET_TYPE_RDONLY)
-	rec.Serving, rec.Reads = proto.Bool(primary), nil
+	rec.Serving, rec.Reads = new(primary), nil
 	if replica != primary || rdonly != primary {
 		rec.Reads = &topov1.Reads{Replica: &replica, Rdonly: &rdonly}
 	}

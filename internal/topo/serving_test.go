@@ -5,8 +5,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/topo"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // TestSetServing checks that tablet types are set independently and that Reads is nil when all
@@ -14,7 +12,7 @@ import (
 func TestSetServing(t *testing.T) {
 	const primary, replica, rdonly = topov1.TabletType_TABLET_TYPE_PRIMARY, topov1.TabletType_TABLET_TYPE_REPLICA,
 		topov1.TabletType_TABLET_TYPE_RDONLY
-	rec := &topov1.Shard{Serving: proto.Bool(true)}
+	rec := &topov1.Shard{Serving: new(true)}
 	for _, step := range []struct {
 		types  []topov1.TabletType
 		serves bool

@@ -70,8 +70,8 @@ func TestKeyspaceLifecycle(t *testing.T) {
 	createKeyspace(t, tp, "shop2")
 	name := "shop"
 	wantErr(t, tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: &name}), topo.ErrExists)
-	wantErr(t, tp.CreateShard(ctx, &topov1.Shard{Keyspace: &name, Name: proto.String("-80")}), topo.ErrExists)
-	wantErr(t, tp.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String("none"), Name: proto.String("0")}),
+	wantErr(t, tp.CreateShard(ctx, &topov1.Shard{Keyspace: &name, Name: new("-80")}), topo.ErrExists)
+	wantErr(t, tp.CreateShard(ctx, &topov1.Shard{Keyspace: new("none"), Name: new("0")}),
 		topo.ErrNotFound)
 
 	names, err := tp.Keyspaces(ctx)
@@ -111,7 +111,7 @@ func TestTabletLifecycle(t *testing.T) {
 	}))
 	// An agent that restarts in another shard keeps its assigned tablet type.
 	moved := tablet("zone1-101", "shop", "80-")
-	moved.Host = proto.String("10.0.0.7")
+	moved.Host = new("10.0.0.7")
 	got, err := tp.RegisterTablet(ctx, moved, true)
 	must(t, err)
 	if got.GetType() != topov1.TabletType_TABLET_TYPE_RDONLY || got.GetHost() != "10.0.0.7" {
@@ -164,7 +164,7 @@ func TestUpdateShardUnderContention(t *testing.T) {
 	for range workers {
 		wg.Go(func() {
 			if err := tp.UpdateShard(t.Context(), "shop", "0", func(s *topov1.Shard) error {
-				s.Term = proto.Uint64(s.GetTerm() + 1)
+				s.Term = new(s.GetTerm() + 1)
 				return nil
 			}); err != nil {
 				t.Error(err)
@@ -187,7 +187,7 @@ func TestUpdateGivesUp(t *testing.T) {
 		calls++
 		other, rev, err := tp.Shard(t.Context(), "shop", "0")
 		must(t, err)
-		other.Term = proto.Uint64(uint64(calls))
+		other.Term = new(uint64(calls))
 		_, err = tp.PutShard(t.Context(), other, rev)
 		return err
 	})
@@ -200,7 +200,7 @@ func TestUpdateGivesUp(t *testing.T) {
 func TestVSchemaAndRules(t *testing.T) {
 	tp, _ := newTopo(t)
 	ctx := t.Context()
-	doc := &topov1.VSchema{Json: proto.String(`{"sharded":true}`)}
+	doc := &topov1.VSchema{Json: new(`{"sharded":true}`)}
 	_, err := tp.PutVSchema(ctx, "shop", doc, 0)
 	wantErr(t, err, topo.ErrNotFound)
 	createKeyspace(t, tp, "shop")
@@ -218,7 +218,7 @@ func TestVSchemaAndRules(t *testing.T) {
 	if rulesRev != 0 || rules.GetJson() != "" {
 		t.Errorf("initial rules: %v at %d", rules, rulesRev)
 	}
-	_, err = tp.PutRoutingRules(ctx, &topov1.RoutingRules{Json: proto.String("{}")}, 0)
+	_, err = tp.PutRoutingRules(ctx, &topov1.RoutingRules{Json: new("{}")}, 0)
 	must(t, err)
 }
 
@@ -253,9 +253,9 @@ func TestWatchKeyspace(t *testing.T) {
 	if first.Record == nil || len(first.Shards) != 1 || hasVSchema || len(first.Tablets) != 0 {
 		t.Fatalf("first view %+v", first)
 	}
-	must(t, tp.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("80-")}))
+	must(t, tp.CreateShard(ctx, &topov1.Shard{Keyspace: new("shop"), Name: new("80-")}))
 	must(t, tp.CreateTablet(ctx, tablet("zone1-101", "shop", "-80")))
-	_, err := tp.PutVSchema(ctx, "shop", &topov1.VSchema{Json: proto.String("{}")}, 0)
+	_, err := tp.PutVSchema(ctx, "shop", &topov1.VSchema{Json: new("{}")}, 0)
 	must(t, err)
 	full := await(t, views, "shard, tablet and vschema", func(v *topo.KeyspaceView) bool {
 		return len(v.Shards) == 2 && v.Tablets["zone1-101"] != nil && v.Databases["shop"].VSchema == "{}"
@@ -330,9 +330,9 @@ func TestWatchGlobalAndNames(t *testing.T) {
 	if v := <-names; len(v) != 0 {
 		t.Fatalf("first names %v", v)
 	}
-	_, err := tp.PutUser(ctx, &topov1.User{Name: proto.String("ann")}, 0)
+	_, err := tp.PutUser(ctx, &topov1.User{Name: new("ann")}, 0)
 	must(t, err)
-	_, err = tp.PutRoutingRules(ctx, &topov1.RoutingRules{Json: proto.String("{}")}, 0)
+	_, err = tp.PutRoutingRules(ctx, &topov1.RoutingRules{Json: new("{}")}, 0)
 	must(t, err)
 	await(t, global, "user and rules", func(v *topo.GlobalView) bool {
 		return v.Users["ann"] != nil && v.RoutingRules == "{}"
@@ -427,7 +427,7 @@ func TestWatchSurvivesOutage(t *testing.T) {
 	f.set(true)
 	// Another client that can still reach the store makes a change.
 	direct := topo.New(store)
-	must(t, direct.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("80-")}))
+	must(t, direct.CreateShard(ctx, &topov1.Shard{Keyspace: new("shop"), Name: new("80-")}))
 	select {
 	case v := <-views:
 		t.Fatalf("a view came during the outage: %+v", v)

@@ -19,7 +19,7 @@ import (
 
 func workflowRecord(id string, created int64, reservations ...string) *workflowv1.Workflow {
 	return &workflowv1.Workflow{
-		Id: &id, Kind: proto.String("k"), Reservations: reservations, CreatedAt: timestamppb.New(time.Unix(created, 0)),
+		Id: &id, Kind: new("k"), Reservations: reservations, CreatedAt: timestamppb.New(time.Unix(created, 0)),
 	}
 }
 

@@ -160,8 +160,8 @@ func (e TakeOver) apply(m *machine) error {
 	m.postponeDeadline(e.Delay)
 	previous := m.w.GetOwner().GetName()
 	m.w.Owner = &workflowv1.Owner{
-		Name: proto.String(clip(e.Owner, maxText)), Token: &e.Token, Since: timestamppb.New(m.now),
-		Takeovers: proto.Uint32(m.w.GetOwner().GetTakeovers() + 1),
+		Name: new(clip(e.Owner, maxText)), Token: &e.Token, Since: timestamppb.New(m.now),
+		Takeovers: new(m.w.GetOwner().GetTakeovers() + 1),
 	}
 	if m.w.GetState() == workflowv1.State_STATE_PENDING {
 		m.w.State = workflowv1.State_STATE_RUNNING.Enum()
@@ -174,8 +174,8 @@ func (e TakeOver) apply(m *machine) error {
 		}
 		s := m.op.Steps[i]
 		why := cmp.Or(e.Interruption, ownerName(previous)+" stopped, restarted or lost contact with etcd")
-		s.Interruptions = proto.Uint32(s.GetInterruptions() + 1)
-		s.LastInterruption = proto.String(clipError(why, maxInterruption))
+		s.Interruptions = new(s.GetInterruptions() + 1)
+		s.LastInterruption = new(clipError(why, maxInterruption))
 		m.begin(i) // the previous owner is gone and its progress is unknown
 	}
 	m.advance()
@@ -287,7 +287,7 @@ func (e Pause) apply(m *machine) error {
 	case workflowv1.State_STATE_PENDING:
 		m.w.State = workflowv1.State_STATE_PAUSED.Enum()
 	case workflowv1.State_STATE_RUNNING, workflowv1.State_STATE_UNDOING:
-		m.w.Pausing = proto.Bool(true)
+		m.w.Pausing = new(true)
 		m.maybePause()
 	case workflowv1.State_STATE_PAUSED:
 	case workflowv1.State_STATE_IDLE:
@@ -352,7 +352,7 @@ func (e Cancel) apply(m *machine) error {
 				step, why), cancelHint(m.op))
 		}
 		m.w.Cancelling = &workflowv1.Cancelling{
-			By: proto.String(clip(e.By, maxName)), At: timestamppb.New(m.now),
+			By: new(clip(e.By, maxName)), At: timestamppb.New(m.now),
 			// A request without arguments must not drop the data that an earlier one keeps.
 			Args: cmp.Or(e.Args, m.w.GetCancelling().GetArgs()),
 		}

@@ -178,11 +178,11 @@ func truncateEvidence(e *workflowv1.Evidence) *workflowv1.Evidence {
 func truncateParts(in []*workflowv1.Part) []*workflowv1.Part {
 	var all, failed, warnings, others []*workflowv1.Part
 	for _, p := range in {
-		q := &workflowv1.Part{Target: proto.String(clip(p.GetTarget(), maxName)), Took: p.GetTook()}
+		q := &workflowv1.Part{Target: new(clip(p.GetTarget(), maxName)), Took: p.GetTook()}
 		room := maxText / 2
 		switch {
 		case p.Error != nil:
-			q.Error = proto.String(clipError(p.GetError(), maxError/4))
+			q.Error = new(clipError(p.GetError(), maxError/4))
 			failed = append(failed, q)
 		case p.GetTarget() == WarningTarget:
 			room += maxError / 4 // it has no error
@@ -191,7 +191,7 @@ func truncateParts(in []*workflowv1.Part) []*workflowv1.Part {
 			others = append(others, q)
 		}
 		if p.GetDetail() != "" {
-			q.Detail = proto.String(clip(p.GetDetail(), room))
+			q.Detail = new(clip(p.GetDetail(), room))
 		}
 		all = append(all, q)
 	}

@@ -110,7 +110,7 @@ func (m *machine) current() (i int, ok bool) {
 	if m.op.GetRollback() {
 		// A step that failed or was interrupted is undone too, because it may have taken effect in
 		// part.
-		for i := len(m.op.GetSteps()) - 1; i >= 0; i-- {
+		for i := range slices.Backward(m.op.GetSteps()) {
 			if m.op.Steps[i].GetState() != workflowv1.StepState_STEP_STATE_PENDING {
 				return i, true
 			}
@@ -178,7 +178,7 @@ func (m *machine) begin(i int) {
 		s.BeganAt = timestamppb.New(m.now)
 	}
 	s.State = m.activeStepState().Enum()
-	s.Attempts = proto.Uint32(s.GetAttempts() + 1)
+	s.Attempts = new(s.GetAttempts() + 1)
 	s.RetryAt = nil
 }
 
@@ -192,8 +192,8 @@ func (m *machine) succeeded(s *workflowv1.Step) {
 
 // failed handles a step failure by retrying, rolling back or waiting for an operator.
 func (m *machine) failed(s *workflowv1.Step, e Outcome) {
-	s.Failures, s.FailedAt = proto.Uint32(s.GetFailures()+1), timestamppb.New(m.now)
-	s.LastError = proto.String(clipError(e.Err, maxError))
+	s.Failures, s.FailedAt = new(s.GetFailures()+1), timestamppb.New(m.now)
+	s.LastError = new(clipError(e.Err, maxError))
 	s.LastInterruption = nil
 	s.ErrorDetail = e.Detail
 	s.ErrorClass = e.Class.Enum()
@@ -283,11 +283,11 @@ func (m *machine) resume() {
 // startRollback reverses the operation. An empty reason means that an operator requested it.
 func (m *machine) startRollback(reason string, detail *errorv1.Error, class workflowv1.ErrorClass) {
 	if i, ok := m.current(); ok && reason != "" {
-		m.op.Steps[i].Failed = proto.Bool(true)
+		m.op.Steps[i].Failed = new(true)
 	}
-	m.op.Rollback = proto.Bool(true)
+	m.op.Rollback = new(true)
 	if reason != "" {
-		m.op.Error = proto.String(clipError(reason, maxError))
+		m.op.Error = new(clipError(reason, maxError))
 		m.op.ErrorDetail = detail
 		m.op.ErrorClass = class.Enum()
 	}

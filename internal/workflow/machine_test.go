@@ -293,9 +293,9 @@ func TestLargestRecordFits(t *testing.T) {
 // order.
 func TestPartsAreTruncated(t *testing.T) {
 	part := func(i int, failed bool) *workflowv1.Part {
-		p := &workflowv1.Part{Target: proto.String(fmt.Sprint("t", i))}
+		p := &workflowv1.Part{Target: new(fmt.Sprint("t", i))}
 		if failed {
-			p.Error = proto.String("gone\nfor good")
+			p.Error = new("gone\nfor good")
 		}
 		return p
 	}
@@ -409,7 +409,7 @@ func TestUnknownFieldsSurvive(t *testing.T) {
 // A recovery can be recorded with evidence of any size. Omitted entries are counted.
 func TestEvidenceIsTruncated(t *testing.T) {
 	long := strings.Repeat("x", 1000) + "\xff"
-	e := &workflowv1.Evidence{Problem: proto.String("dead_primary"), Decision: proto.String("replace it")}
+	e := &workflowv1.Evidence{Problem: new("dead_primary"), Decision: new("replace it")}
 	for range 400 {
 		e.Observations = append(e.Observations, &workflowv1.Observation{Fact: &long, Value: &long, Source: &long})
 		e.Unknown = append(e.Unknown, long)

@@ -114,7 +114,7 @@ func MergeDeclined(first, later *workflowv1.Workflow) (*workflowv1.Workflow, boo
 		return nil, false
 	}
 	out := proto.CloneOf(later)
-	out.CreatedAt, out.DeclineCount = first.CreatedAt, proto.Uint32(first.GetDeclineCount()+later.GetDeclineCount())
+	out.CreatedAt, out.DeclineCount = first.CreatedAt, new(first.GetDeclineCount()+later.GetDeclineCount())
 	if out.GetUpdatedAt().AsTime().Before(first.GetUpdatedAt().AsTime()) {
 		out.UpdatedAt = first.UpdatedAt // the first writer's clock was ahead
 	}
@@ -124,9 +124,9 @@ func MergeDeclined(first, later *workflowv1.Workflow) (*workflowv1.Workflow, boo
 func (p Plan) record(now time.Time) *workflowv1.Workflow {
 	at := timestamppb.New(now)
 	w := &workflowv1.Workflow{
-		Id: &p.ID, Kind: &p.Kind, Title: proto.String(clip(p.Title, maxText)), Spec: p.Spec,
+		Id: &p.ID, Kind: &p.Kind, Title: new(clip(p.Title, maxText)), Spec: p.Spec,
 		Reservations: p.Reservations, Claims: p.Claims,
-		CreatedAt: at, UpdatedAt: at, CreatedBy: proto.String(clip(p.Operation.By, maxName)),
+		CreatedAt: at, UpdatedAt: at, CreatedBy: new(clip(p.Operation.By, maxName)),
 		Evidence: truncateEvidence(p.Evidence),
 	}
 	if len(p.Facts) > 0 {
@@ -142,20 +142,20 @@ func (o Operation) record(number uint32) (*workflowv1.Operation, error) {
 	}
 	out := &workflowv1.Operation{
 		Name: &o.Name, Args: o.Args, Number: &number, Then: &o.NextStage, Cancels: &o.Cancels,
-		Rollback:   proto.Bool(false),
-		CancelHint: proto.String(clip(o.CancelHint, maxText)), By: proto.String(clip(o.By, maxName)),
+		Rollback:   new(false),
+		CancelHint: new(clip(o.CancelHint, maxText)), By: new(clip(o.By, maxName)),
 	}
 	if !o.Deadline.IsZero() {
 		out.GiveUpAt = timestamppb.New(o.Deadline)
 	}
 	for _, s := range o.Steps {
 		rec := &workflowv1.Step{
-			Name: &s.Name, Changes: proto.String(clip(s.Changes, maxText)), ReadOnly: &s.ReadOnly, Urgent: &s.Urgent,
+			Name: &s.Name, Changes: new(clip(s.Changes, maxText)), ReadOnly: &s.ReadOnly, Urgent: &s.Urgent,
 			Keep:  &s.WaitOnFailure,
-			Tries: proto.Uint32(uint32(max(s.Tries, 1))), State: workflowv1.StepState_STEP_STATE_PENDING.Enum(),
+			Tries: new(uint32(max(s.Tries, 1))), State: workflowv1.StepState_STEP_STATE_PENDING.Enum(),
 		}
 		if s.NoReturn != "" {
-			rec.NoReturn = proto.String(clip(s.NoReturn, maxText))
+			rec.NoReturn = new(clip(s.NoReturn, maxText))
 		}
 		out.Steps = append(out.Steps, rec)
 	}

@@ -296,7 +296,7 @@ func setQuick(fs *flag.FlagSet) error {
 
 func parseNumbers(what, list string, top int) ([]int, error) {
 	var out []int
-	for _, f := range strings.Split(list, ",") {
+	for f := range strings.SplitSeq(list, ",") {
 		n, err := strconv.Atoi(f)
 		if err != nil || n < 1 || n > top {
 			return nil, fmt.Errorf("invalid %s %q: want comma-separated numbers from 1 to %d", what, list, top)

@@ -49,7 +49,7 @@ func controlCrashFaults(t testing.TB) []fault {
 func emergencySteps(t testing.TB) []string {
 	t.Helper()
 	spec, err := anypb.New(&orchv1.RecoverySpec{
-		Keyspace: proto.String(site.Keyspace), Shard: proto.String("-"), Term: proto.Uint64(1),
+		Keyspace: proto.String(site.Keyspace), Shard: new("-"), Term: proto.Uint64(1),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -59,7 +59,7 @@ func emergencySteps(t testing.TB) []string {
 		if kind.Name() != reparent.Emergency {
 			continue
 		}
-		op, err := kind.Operation(&workflowv1.Workflow{Kind: proto.String(kind.Name()), Spec: spec},
+		op, err := kind.Operation(&workflowv1.Workflow{Kind: new(kind.Name()), Spec: spec},
 			run.FirstOperation, nil)
 		if err != nil {
 			t.Fatal(err)

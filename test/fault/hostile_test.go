@@ -326,8 +326,7 @@ func falseLengths(g *gateway) (int, error) {
 		}
 		for { // skip the rest of the PREPARE response
 			_, err := c.readPacket()
-			var se *serverError
-			if errors.As(err, &se) {
+			if _, ok := errors.AsType[*serverError](err); ok {
 				return nil
 			}
 			if err != nil {
@@ -433,8 +432,7 @@ func longData(g *gateway) (int, error) {
 		}
 		for {
 			_, err := c.readPacket()
-			var se *serverError
-			if errors.As(err, &se) {
+			if _, ok := errors.AsType[*serverError](err); ok {
 				return nil
 			}
 			if err != nil {

@@ -14,8 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -266,7 +264,7 @@ func (a *agent) acquireLease(_ *engine.Proc, t *topo.Topo, term uint64) error {
 		return err
 	}
 	a.leaseID = id
-	rec := &topov1.Lease{Alias: proto.String(a.tab.alias), Term: proto.Uint64(term)}
+	rec := &topov1.Lease{Alias: new(a.tab.alias), Term: new(term)}
 	for range 3 {
 		if err = t.AcquireLease(ctx, keyspaceName, shardName, rec, id); !errors.Is(err, topo.ErrConflict) {
 			break
@@ -332,7 +330,7 @@ func (a *agent) resumeAbandonedTerm(p *engine.Proc) {
 	a.disk.receiverStoppedPlus1, a.disk.demoted, a.disk.revoked = 0, 0, 0
 }
 
-func (a *agent) setFence(reason string) { a.fenced, a.fenceReason = proto.Bool(reason != ""), reason }
+func (a *agent) setFence(reason string) { a.fenced, a.fenceReason = new(reason != ""), reason }
 
 // reconcile starts the server if it is down and applies its desired role, as package agent does.
 func (a *agent) reconcile(p *engine.Proc) error {

@@ -341,7 +341,7 @@ func (d *driver) swap() error {
 		conds = append(conds, topo.LeaseAt(keyspaceName, shardName, lease))
 	}
 	next := proto.CloneOf(rec)
-	next.Term, next.Primary = proto.Uint64(d.term()+1), proto.String(d.candidate().alias)
+	next.Term, next.Primary = new(d.term()+1), new(d.candidate().alias)
 	if position, ok := d.text("promotion_position"); ok && !d.n.w.bug(bugOmitsPromotionPosition) {
 		next.PromotionPosition = &topov1.PromotionPosition{Term: next.Term, Position: &position}
 	}

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/test/sim/engine"
@@ -276,8 +277,8 @@ func (r *server) receiveBatch(s *server, d *dump, batch []*txn, upTo int) {
 // recent.
 func (s *server) has(t *txn) bool {
 	for _, list := range [][]*txn{s.relay, s.binlog} {
-		for i := len(list) - 1; i >= 0; i-- {
-			if list[i] == t {
+		for _, l := range slices.Backward(list) {
+			if l == t {
 				return true
 			}
 		}

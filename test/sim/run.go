@@ -12,7 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
@@ -319,7 +318,7 @@ func (w *world) requestPlannedReparent(Fault) {
 	}
 	n.Spawn(func(p *engine.Proc) {
 		spec, err := anypb.New(&orchv1.RecoverySpec{
-			Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName), Term: n.view.shard.Term,
+			Keyspace: new(keyspaceName), Shard: new(shardName), Term: n.view.shard.Term,
 		})
 		if err != nil {
 			panic(err)

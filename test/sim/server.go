@@ -246,9 +246,9 @@ func (s *server) lastTerm() uint64 {
 
 // nextSeq returns the sequence number of the server's next local transaction.
 func (s *server) nextSeq() uint64 {
-	for i := len(s.binlog) - 1; i >= 0; i-- {
-		if s.mariadb || s.binlog[i].server == s.id {
-			return s.binlog[i].seq + 1
+	for _, v := range slices.Backward(s.binlog) {
+		if s.mariadb || v.server == s.id {
+			return v.seq + 1
 		}
 	}
 	return 1

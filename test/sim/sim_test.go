@@ -235,7 +235,7 @@ func TestParse(t *testing.T) {
 // reparent and rejoin.
 func TestStepsMatchRealWorkflows(t *testing.T) {
 	spec, err := anypb.New(&orchv1.RecoverySpec{
-		Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(1), Tablet: new("b-2"),
+		Keyspace: new("shop"), Shard: new("0"), Term: proto.Uint64(1), Tablet: new("b-2"),
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -95,20 +95,20 @@ func (a *agent) sendStatus(st *tabletv1.FullStatus) {
 func (a *agent) status() *tabletv1.FullStatus {
 	s, wall := a.server(), a.Host.Wall(a.w.World)
 	st := &tabletv1.FullStatus{
-		Alias: &a.tab.alias, Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName),
-		AgentVersion: proto.String(release),
+		Alias: &a.tab.alias, Keyspace: new(keyspaceName), Shard: new(shardName),
+		AgentVersion: new(release),
 		Clone:        a.disk.clone.status(), WritesSuspended: new(a.suspendedTerm == a.view.shard.GetTerm()),
 		TakenAt:        timestamppb.New(wall),
-		AgentStartedAt: timestamppb.New(wall.Add(a.startedAt - a.w.Now())), Term: proto.Uint64(a.disk.term),
+		AgentStartedAt: timestamppb.New(wall.Add(a.startedAt - a.w.Now())), Term: new(a.disk.term),
 		Fenced: a.fenced, FenceReason: &a.fenceReason,
 		PrimaryAlias: a.view.shard.Primary, TopoType: a.w.record(a.view, a.tab.alias).GetType().Enum(),
 		Server: &tabletv1.ServerStatus{
-			Running: proto.Bool(s.Up()), Responding: proto.Bool(s.usable()), Starting: proto.Bool(false),
+			Running: new(s.Up()), Responding: new(s.usable()), Starting: new(false),
 			DiskFreeBytes: proto.Uint64(50 * gigabyte), DiskTotalBytes: proto.Uint64(100 * gigabyte),
-			DiskReadOnly: proto.Bool(false), DataDamaged: new(a.tab.damaged),
+			DiskReadOnly: new(false), DataDamaged: new(a.tab.damaged),
 			DiskBlockedFor: durationpb.New(0), CommitBlockedFor: durationpb.New(s.ackWait()), Stall: a.stall().Enum(),
 		},
-		Host:  &tabletv1.HostStatus{BootId: proto.String("boot")},
+		Host:  &tabletv1.HostStatus{BootId: new("boot")},
 		Lease: a.leaseStatus(),
 		Peers: &tabletv1.Peers{},
 	}
@@ -117,7 +117,7 @@ func (a *agent) status() *tabletv1.FullStatus {
 	}
 	if s.diskFull {
 		// Usually nonzero, so that a planned reparent is tried.
-		st.Server.DiskFreeBytes = proto.Uint64(a.w.spec.Seed % 8 << 20)
+		st.Server.DiskFreeBytes = new(a.w.spec.Seed % 8 << 20)
 	}
 	for _, t := range a.w.tablets {
 		if c, ok := a.peers[t]; ok && c.agent.reachability != 0 && c.server.reachability != 0 {
@@ -137,27 +137,27 @@ func (a *agent) status() *tabletv1.FullStatus {
 // addServerStatus adds the status fields that require a responsive server.
 func (a *agent) addServerStatus(s *server, st *tabletv1.FullStatus) {
 	name, version := string(a.w.spec.Flavor), a.w.version()
-	st.PrimaryTerm = proto.Uint64(s.lastTerm())
+	st.PrimaryTerm = new(s.lastTerm())
 	st.Server.Flavor, st.Server.Version = &name, &version
-	st.Server.ServerId, st.Server.ServerUuid = new(s.id), proto.String(uuid(s.id))
-	st.Server.ReadOnly, st.Server.SuperReadOnly, st.Server.OfflineMode = proto.Bool(s.readOnly), proto.Bool(s.readOnly),
-		proto.Bool(s.offline)
-	st.Server.Executed, st.Server.Purged = proto.String(s.position()), proto.String("")
+	st.Server.ServerId, st.Server.ServerUuid = new(s.id), new(uuid(s.id))
+	st.Server.ReadOnly, st.Server.SuperReadOnly, st.Server.OfflineMode = new(s.readOnly), new(s.readOnly),
+		new(s.offline)
+	st.Server.Executed, st.Server.Purged = new(s.position()), new("")
 	if s.mariadb {
-		st.Server.BinlogState = proto.String(s.binlogState())
+		st.Server.BinlogState = new(s.binlogState())
 	}
-	st.Server.StuckCommits = proto.Uint32(uint32(len(s.waiting)))
+	st.Server.StuckCommits = new(uint32(len(s.waiting)))
 	active := s.semiSyncReplica && s.receiver.stream != nil && s.receiver.stream.semi
 	st.SemiSync = &tabletv1.SemiSyncStatus{
-		Available: proto.Bool(true), SourceEnabled: proto.Bool(s.semiSyncSource),
-		ReplicaEnabled: proto.Bool(s.semiSyncReplica), ReplicaActive: &active,
-		Clients: proto.Uint32(uint32(s.clients())), WaitPoint: proto.String("AFTER_SYNC"),
+		Available: new(true), SourceEnabled: new(s.semiSyncSource),
+		ReplicaEnabled: new(s.semiSyncReplica), ReplicaActive: &active,
+		Clients: new(uint32(s.clients())), WaitPoint: new("AFTER_SYNC"),
 		TimeoutMs: proto.Uint64(flavor.MinAckTimeoutMS),
-		NoTx:      &s.noTx, YesTx: &s.yesTx, WaitNoReplica: proto.Bool(true),
+		NoTx:      &s.noTx, YesTx: &s.yesTx, WaitNoReplica: new(true),
 		WaitingForAck: new(s.ackWait() >= time.Second),
 	}
 	st.Replication = &tabletv1.ReplicationStatus{
-		Configured: proto.Bool(s.source != nil), RequiredPosition: a.unmetPosition(),
+		Configured: new(s.source != nil), RequiredPosition: a.unmetPosition(),
 	}
 	st.Fitness = &tabletv1.FitnessStatus{Settings: new(""), Divergence: new(""), AcksWithheld: new(false)}
 	if s.source == nil {
@@ -169,16 +169,16 @@ func (a *agent) addServerStatus(s *server, st *tabletv1.FullStatus) {
 		applier = "Yes"
 	}
 	st.Replication = &tabletv1.ReplicationStatus{
-		Configured: proto.Bool(true), SourceHost: &s.source.alias, SourcePort: proto.Uint32(mysqlPort),
+		Configured: new(true), SourceHost: &s.source.alias, SourcePort: proto.Uint32(mysqlPort),
 		SourceServerId: new(s.sourceID), SourceUuid: new(uuid(s.sourceID)),
 		RequiredPosition: st.Replication.RequiredPosition, Delay: durationpb.New(0),
-		Receiver: proto.String(r.state()), Applier: &applier, LastIoErrno: &r.errno, LastIoError: &r.text,
-		LastSqlErrno: new(s.applierErrno), LastSqlError: proto.String(""), Received: new(s.receivedText()),
-		Applied:      proto.String(s.position()),
-		AutoPosition: proto.Bool(true), HeartbeatPeriod: durationpb.New(heartbeat),
+		Receiver: new(r.state()), Applier: &applier, LastIoErrno: &r.errno, LastIoError: &r.text,
+		LastSqlErrno: new(s.applierErrno), LastSqlError: new(""), Received: new(s.receivedText()),
+		Applied:      new(s.position()),
+		AutoPosition: new(true), HeartbeatPeriod: durationpb.New(heartbeat),
 		SilentFor:      durationpb.New(a.w.Now() - r.lastEventAt),
 		ApplierBlocked: new(false), BlockedBy: new(""), // simulated replicas have no readers
-		KeptStopped: proto.Bool(a.disk.keepsReceiverStopped(a.view.shard.GetTerm())),
+		KeptStopped: new(a.disk.keepsReceiverStopped(a.view.shard.GetTerm())),
 	}
 	st.Lag = &tabletv1.LagStatus{SecondsBehind: proto.Uint64(0), HeartbeatLag: durationpb.New(0)}
 }
@@ -213,7 +213,7 @@ func (s *server) clients() int {
 
 func (a *agent) leaseStatus() *tabletv1.LeaseStatus {
 	v, now := a.core.View(), a.boot()
-	l := &tabletv1.LeaseStatus{TopologyReachable: v.Reachable, Held: proto.Bool(v.Leased && now < v.LeaseEnd)}
+	l := &tabletv1.LeaseStatus{TopologyReachable: v.Reachable, Held: new(v.Leased && now < v.LeaseEnd)}
 	if v.Phase != lease.Idle {
 		l.Term = &v.Term
 	}

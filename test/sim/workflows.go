@@ -49,11 +49,11 @@ func specOf(w *workflowv1.Workflow) *orchv1.RecoverySpec {
 func (n *node) begin(p *engine.Proc, b *decision.StartRequest) {
 	n.w.checker.checkRecoveryStart(n, b.Decided)
 	spec := &orchv1.RecoverySpec{
-		Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName), Term: n.view.shard.Term,
-		Cause: proto.String(string(b.Code)), Statements: b.Statements,
+		Keyspace: new(keyspaceName), Shard: new(shardName), Term: n.view.shard.Term,
+		Cause: new(string(b.Code)), Statements: b.Statements,
 	}
 	if b.Scope == analysis.TabletScope {
-		spec.Tablet = proto.String(b.Tablet)
+		spec.Tablet = new(b.Tablet)
 	}
 	packed, err := anypb.New(spec)
 	if err != nil {
@@ -242,8 +242,7 @@ func (d *driver) perform(run workflow.Run) workflow.Outcome {
 	d.n.w.log("%s %s %s of %s: %v", d.n.Name, verb, s.Name, d.rec.GetId(), err)
 	if err != nil {
 		out.Err, out.Class = err.Error(), workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE
-		var permanent permanentError
-		if errors.As(err, &permanent) {
+		if _, ok := errors.AsType[permanentError](err); ok {
 			out.Class = workflowv1.ErrorClass_ERROR_CLASS_PERMANENT
 		}
 		if s.NoReturn != "" && s.done != nil {

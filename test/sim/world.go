@@ -133,14 +133,14 @@ func (w *world) writeInitialRecords() {
 		w.etcd.commit([]topo.Op{{Key: key, Value: b}})
 	}
 	shard := "keyspaces/" + keyspaceName + "/shards/" + shardName
-	keyspace := &topov1.Keyspace{Name: proto.String(keyspaceName), Durability: &policy}
+	keyspace := &topov1.Keyspace{Name: new(keyspaceName), Durability: &policy}
 	if w.spec.PrimaryCell != "" {
 		keyspace.PrimaryCells = &topov1.NameList{Names: []string{w.spec.PrimaryCell}}
 	}
 	put("keyspaces/"+keyspaceName+"/record", keyspace)
 	put(shard+"/record", &topov1.Shard{
-		Keyspace: proto.String(keyspaceName), Name: proto.String(shardName), Term: proto.Uint64(1),
-		Primary: &w.tablets[0].alias, Serving: proto.Bool(true),
+		Keyspace: new(keyspaceName), Name: new(shardName), Term: proto.Uint64(1),
+		Primary: &w.tablets[0].alias, Serving: new(true),
 	})
 	for i, t := range w.tablets {
 		typ := topov1.TabletType_TABLET_TYPE_REPLICA
@@ -148,14 +148,14 @@ func (w *world) writeInitialRecords() {
 			typ = topov1.TabletType_TABLET_TYPE_PRIMARY
 		}
 		rec := &topov1.Tablet{
-			Alias: &t.alias, Cell: proto.String(t.alias[:1]), Uid: &t.id, Keyspace: proto.String(keyspaceName),
-			Shard: proto.String(shardName), Type: &typ,
-			Host: &t.alias, MysqlPort: proto.Uint32(mysqlPort), Flavor: proto.String(w.spec.Flavor),
-			ServerVersion: proto.String(w.version()),
+			Alias: &t.alias, Cell: new(t.alias[:1]), Uid: &t.id, Keyspace: new(keyspaceName),
+			Shard: new(shardName), Type: &typ,
+			Host: &t.alias, MysqlPort: proto.Uint32(mysqlPort), Flavor: new(w.spec.Flavor),
+			ServerVersion: new(w.version()),
 		}
 		put(shard+"/tablets/"+t.alias, rec)
 		put("tablets/"+t.alias, &topov1.TabletLocator{
-			Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName),
+			Keyspace: new(keyspaceName), Shard: new(shardName),
 		})
 	}
 }

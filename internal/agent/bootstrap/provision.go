@@ -9,8 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
@@ -70,7 +68,7 @@ func (p *Provisioner) FillVersion(ctx context.Context, rec *topov1.Tablet) error
 	if err != nil {
 		return err
 	}
-	rec.Flavor, rec.ServerVersion = proto.String(fl.Name()), proto.String(res.Text(0, 0))
+	rec.Flavor, rec.ServerVersion = new(fl.Name()), new(res.Text(0, 0))
 	return nil
 }
 

@@ -24,7 +24,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
@@ -305,7 +304,7 @@ func (c *Cloner) Status() *tabletv1.CloneStatus {
 	r := *c.rec
 	s := &tabletv1.CloneStatus{
 		Id: &r.ID, Donor: &r.Donor, Phase: r.Phase.toProto().Enum(), StartedAt: timestamppb.New(r.StartedAt),
-		TotalBytes: &r.Total, Bytes: proto.Uint64(c.bytes),
+		TotalBytes: &r.Total, Bytes: new(c.bytes),
 	}
 	if r.Error != "" {
 		s.Error = &r.Error

@@ -2,8 +2,6 @@ package dba
 
 import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // ToProto converts the result to its API representation.
@@ -11,8 +9,8 @@ func (r *Result) ToProto() *tabletv1.ExecuteSqlResponse {
 	out := &tabletv1.ExecuteSqlResponse{AffectedRows: &r.Affected, InsertId: &r.InsertID, Truncated: &r.Truncated}
 	for _, c := range r.Columns {
 		out.Columns = append(out.Columns, &tabletv1.Column{
-			Name: proto.String(c.Name), MysqlType: proto.Uint32(uint32(c.Type)), Flags: proto.Uint32(uint32(c.Flags)),
-			Charset: proto.Uint32(uint32(c.Charset)),
+			Name: new(c.Name), MysqlType: new(uint32(c.Type)), Flags: new(uint32(c.Flags)),
+			Charset: new(uint32(c.Charset)),
 		})
 	}
 	for _, row := range r.Rows {

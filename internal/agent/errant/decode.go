@@ -12,8 +12,6 @@ import (
 	"os/exec"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
@@ -226,9 +224,9 @@ func (c *decodeStats) parseLine(b []byte) {
 		return
 	}
 	for prefix, add := range map[string]func(*tabletv1.ErrantTable){
-		"### INSERT INTO ": func(t *tabletv1.ErrantTable) { t.Inserted = proto.Uint64(t.GetInserted() + 1) },
-		"### UPDATE ":      func(t *tabletv1.ErrantTable) { t.Updated = proto.Uint64(t.GetUpdated() + 1) },
-		"### DELETE FROM ": func(t *tabletv1.ErrantTable) { t.Deleted = proto.Uint64(t.GetDeleted() + 1) },
+		"### INSERT INTO ": func(t *tabletv1.ErrantTable) { t.Inserted = new(t.GetInserted() + 1) },
+		"### UPDATE ":      func(t *tabletv1.ErrantTable) { t.Updated = new(t.GetUpdated() + 1) },
+		"### DELETE FROM ": func(t *tabletv1.ErrantTable) { t.Deleted = new(t.GetDeleted() + 1) },
 	} {
 		if rest, ok := bytes.CutPrefix(b, []byte(prefix)); ok {
 			add(c.table(string(bytes.ReplaceAll(bytes.TrimSpace(rest), []byte("`"), nil))))

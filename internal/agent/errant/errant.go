@@ -23,7 +23,6 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -123,8 +122,8 @@ func (s *Store) Save(ctx context.Context, logs Binlogs, found Found, cause Cause
 	}
 	f := &tabletv1.ErrantFile{
 		Name: &name, Path: &path, SavedAt: timestamppb.New(now), Reason: &cause.Reason, Term: &cause.Term,
-		Gtids:        proto.String(found.Saveable()),
-		Transactions: proto.Uint64(uint64(len(count.seen))), Bytes: proto.Uint64(uint64(count.bytes)),
+		Gtids:        new(found.Saveable()),
+		Transactions: new(uint64(len(count.seen))), Bytes: new(uint64(count.bytes)),
 		Tables: count.list(),
 	}
 	// The metadata is written last, because only a file that has it counts as saved.

@@ -157,8 +157,8 @@ func (l Binlogs) filesSince(ok func(before gtid.Set) bool) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	for i := len(files) - 1; i >= 0; i-- {
-		head, err := readHead(files[i])
+	for i, file := range slices.Backward(files) {
+		head, err := readHead(file)
 		if err != nil {
 			return nil, err
 		}
@@ -211,12 +211,12 @@ func (l Binlogs) findMariaDB(local Server, primary Primary) (Found, error) {
 		return Found{}, err
 	}
 	var found Found
-	for i := len(files) - 1; i >= 0; i-- {
-		head, err := readHead(files[i])
+	for i, file := range slices.Backward(files) {
+		head, err := readHead(file)
 		if err != nil {
 			return found, err
 		}
-		list, err := l.transactions(files[i])
+		list, err := l.transactions(file)
 		if err != nil {
 			return found, err
 		}
@@ -225,7 +225,7 @@ func (l Binlogs) findMariaDB(local Server, primary Primary) (Found, error) {
 		}
 		if extra := slices.DeleteFunc(list,
 			func(t binlog.Transaction) bool { return primary.has(t.GTID) }); len(extra) > 0 {
-			found.segments = append([]segment{{file: files[i], head: head.End, list: extra}}, found.segments...)
+			found.segments = append([]segment{{file: file, head: head.End, list: extra}}, found.segments...)
 		}
 		if len(head.State) == 0 {
 			continue

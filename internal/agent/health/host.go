@@ -12,7 +12,6 @@ import (
 	"syscall"
 	"time"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -177,17 +176,17 @@ func (m *HostMonitor) Fill(s *tabletv1.FullStatus, managed bool, now time.Time) 
 	defer m.mu.Unlock()
 	s.Host = &tabletv1.HostStatus{}
 	if m.bootID != "" {
-		s.Host.BootId = proto.String(m.bootID)
+		s.Host.BootId = new(m.bootID)
 	}
 	s.Host.PausedFor = durationpb.New(0)
 	if m.pausedFor > 0 && now.Sub(m.pausedUntil) <= pauseRetention {
 		s.Host.PausedFor, s.Host.PausedUntil = durationpb.New(m.pausedFor), timestamppb.New(m.pausedUntil)
 	}
 	if managed {
-		s.Server.Starting = proto.Bool(m.starting)
+		s.Server.Starting = new(m.starting)
 	}
 	if m.readOnly {
-		s.Server.DiskReadOnly = proto.Bool(true)
+		s.Server.DiskReadOnly = new(true)
 	}
 	s.Server.DiskBlockedFor, s.Server.CommitBlockedFor = m.disk.blockedFor(now), m.commit.blockedFor(now)
 }

@@ -15,7 +15,7 @@ func TestIdleTracker(t *testing.T) {
 	read := "binlog.1:4"
 	observe := func(at time.Duration, change func(*tabletv1.ReplicationStatus)) string {
 		p := &tabletv1.ReplicationStatus{
-			SourceHost: proto.String("h"), SourcePort: proto.Uint32(1), Received: proto.String("0-1-9"),
+			SourceHost: new("h"), SourcePort: proto.Uint32(1), Received: new("0-1-9"),
 			Heartbeats: proto.Uint64(3),
 		}
 		change(p)
@@ -36,10 +36,10 @@ func TestIdleTracker(t *testing.T) {
 		{2 * time.Second, same, "2s"},
 		{3 * time.Second, beat, "0s"},
 		{4 * time.Second, beat, "1s"},
-		{5 * time.Second, func(p *tabletv1.ReplicationStatus) { beat(p); p.Received = proto.String("0-1-10") }, "0s"},
+		{5 * time.Second, func(p *tabletv1.ReplicationStatus) { beat(p); p.Received = new("0-1-10") }, "0s"},
 		{5500 * time.Millisecond, func(p *tabletv1.ReplicationStatus) {
 			beat(p)
-			p.Received = proto.String("0-1-10")
+			p.Received = new("0-1-10")
 			read = "binlog.1:9000"
 		}, "0s"}, // a part of a transaction
 		// Another source.

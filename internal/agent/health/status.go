@@ -18,7 +18,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -106,7 +105,7 @@ func (r *Reader) Read(ctx context.Context, out *tabletv1.FullStatus) fitness.Row
 	begin := time.Now()
 	if g.fl == nil {
 		_, err := r.db.Query(ctx, "SELECT 1")
-		out.Server.Responding = proto.Bool(err == nil)
+		out.Server.Responding = new(err == nil)
 		if err != nil {
 			g.unknown("server", err)
 		}
@@ -114,7 +113,7 @@ func (r *Reader) Read(ctx context.Context, out *tabletv1.FullStatus) fitness.Row
 	}
 	st, err := r.server(ctx, g)
 	out.Server.ProbeDuration = durationpb.New(time.Since(begin))
-	out.Server.Responding = proto.Bool(err == nil)
+	out.Server.Responding = new(err == nil)
 	if err != nil {
 		for _, part := range []string{"server", "replication", "semi_sync", "lag", "redo"} {
 			g.unknown(part, err)
@@ -143,11 +142,11 @@ func (r *Reader) disk(g *statusBuilder) {
 		g.unknown("server.disk_growth_per_hour", err)
 		return
 	}
-	g.out.Server.DiskFreeBytes = proto.Uint64(fs.Bavail * uint64(fs.Bsize))
+	g.out.Server.DiskFreeBytes = new(fs.Bavail * uint64(fs.Bsize))
 	r.diskFull.Store(g.out.Server.GetDiskFreeBytes() < fullDiskBytes)
-	g.out.Server.DiskTotalBytes = proto.Uint64(fs.Blocks * uint64(fs.Bsize))
+	g.out.Server.DiskTotalBytes = new(fs.Blocks * uint64(fs.Bsize))
 	// The disk probe may have detected it.
-	g.out.Server.DiskReadOnly = proto.Bool(fs.Flags&unix.ST_RDONLY != 0 || g.out.Server.GetDiskReadOnly())
+	g.out.Server.DiskReadOnly = new(fs.Flags&unix.ST_RDONLY != 0 || g.out.Server.GetDiskReadOnly())
 	r.describeDisk(g)
 }
 
@@ -184,9 +183,9 @@ func (r *Reader) server(ctx context.Context, g *statusBuilder) (flavor.State, er
 	st := g.fl.ParseState(row)
 	s := g.out.Server
 	if n, err := strconv.ParseUint(row["max_connections"], 10, 32); err == nil {
-		s.MaxConnections = proto.Uint32(uint32(n))
+		s.MaxConnections = new(uint32(n))
 	}
-	s.Flavor, s.Version, s.ServerId, s.ServerUuid = proto.String(g.fl.Name()), st.Version, st.ServerID, st.ServerUUID
+	s.Flavor, s.Version, s.ServerId, s.ServerUuid = new(g.fl.Name()), st.Version, st.ServerID, st.ServerUUID
 	s.ReadOnly, s.SuperReadOnly, s.OfflineMode = st.ReadOnly, st.SuperReadOnly, st.OfflineMode
 	s.Executed, s.Purged, s.BinlogPos, s.BinlogState = st.Executed, st.Purged, st.BinlogPos, st.BinlogState
 	if g.fl.IsMariaDB() {
@@ -209,12 +208,12 @@ func (r *Reader) replication(ctx context.Context, g *statusBuilder, st flavor.St
 	}
 	g.rows.Replica = res
 	if len(res.Rows) == 0 {
-		g.out.Replication = &tabletv1.ReplicationStatus{Configured: proto.Bool(false)}
+		g.out.Replication = &tabletv1.ReplicationStatus{Configured: new(false)}
 		return
 	}
 	rs := g.fl.ParseReplicaStatus(res.Map(0))
 	p := &tabletv1.ReplicationStatus{
-		Configured: proto.Bool(true), SourceHost: rs.SourceHost, SourcePort: rs.SourcePort, SourceUuid: rs.SourceUUID,
+		Configured: new(true), SourceHost: rs.SourceHost, SourcePort: rs.SourcePort, SourceUuid: rs.SourceUUID,
 		SourceServerId: rs.SourceServerID, Receiver: rs.Receiver, Applier: rs.Applier,
 		LastIoErrno: rs.LastIOErrno, LastIoError: rs.LastIOError, LastSqlErrno: rs.LastSQLErrno,
 		LastSqlError: rs.LastSQLError, RelayLogBytes: rs.RelayLogBytes,
@@ -326,7 +325,7 @@ func (r *Reader) semiSync(ctx context.Context, g *statusBuilder) {
 		return
 	}
 	if plugin == nil {
-		g.out.SemiSync = &tabletv1.SemiSyncStatus{Available: proto.Bool(false)}
+		g.out.SemiSync = &tabletv1.SemiSyncStatus{Available: new(false)}
 		return
 	}
 	counters, err := r.db.Query(ctx,
@@ -339,7 +338,7 @@ func (r *Reader) semiSync(ctx context.Context, g *statusBuilder) {
 	values = counters.Pairs()
 	ss := plugin.ParseSemiSync(settings, values)
 	g.out.SemiSync = &tabletv1.SemiSyncStatus{
-		Available: proto.Bool(true), SourceEnabled: ss.SourceEnabled, ReplicaEnabled: ss.ReplicaEnabled,
+		Available: new(true), SourceEnabled: ss.SourceEnabled, ReplicaEnabled: ss.ReplicaEnabled,
 		ReplicaActive: ss.ReplicaActive,
 		Clients:       ss.Clients, WaitPoint: ss.WaitPoint, TimeoutMs: ss.TimeoutMS, NoTx: ss.NoTx,
 		WaitNoReplica: ss.WaitNoReplica, AckCount: ss.AckCount, YesTx: ss.YesTx,
@@ -349,13 +348,13 @@ func (r *Reader) semiSync(ctx context.Context, g *statusBuilder) {
 	}
 	var n uint64
 	if _, err := fmt.Sscan(values["Threads_connected"], &n); err == nil {
-		g.out.Server.ThreadsConnected = proto.Uint32(uint32(n))
+		g.out.Server.ThreadsConnected = new(uint32(n))
 	}
 	if _, err := fmt.Sscan(values["Threads_running"], &n); err == nil {
-		g.out.Server.ThreadsRunning = proto.Uint32(uint32(n))
+		g.out.Server.ThreadsRunning = new(uint32(n))
 	}
 	if _, err := fmt.Sscan(values["Uptime"], &n); err == nil {
-		g.out.Server.UptimeSeconds = proto.Uint64(n)
+		g.out.Server.UptimeSeconds = new(n)
 	}
 }
 
@@ -431,7 +430,7 @@ func (r *Reader) sidecar(ctx context.Context, g *statusBuilder) {
 	}
 	g.out.Redo = &tabletv1.RedoStatus{}
 	if _, err := fmt.Sscan(res.Text(0, 2), &undecided); err == nil {
-		g.out.Redo.Undecided = proto.Uint32(uint32(undecided))
+		g.out.Redo.Undecided = new(uint32(undecided))
 	}
 	var oldest float64
 	if _, err := fmt.Sscan(res.Text(0, 3), &oldest); err == nil && oldest > 0 {

@@ -9,6 +9,7 @@ package lease
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -469,11 +470,7 @@ func (c *Core) View() View {
 		Reachable: c.reachable, LapseReason: c.lapseReason,
 		Grants: make(map[string]Instant, len(c.grants)), Refusals: make(map[string]string, len(c.refusals)),
 	}
-	for alias, end := range c.grants {
-		v.Grants[alias] = end
-	}
-	for alias, reason := range c.refusals {
-		v.Refusals[alias] = reason
-	}
+	maps.Copy(v.Grants, c.grants)
+	maps.Copy(v.Refusals, c.refusals)
 	return v
 }

@@ -150,7 +150,7 @@ func (s *Server) matchProcess(pid int) (Process, bool) {
 	}
 	want := []byte("--defaults-file=" + s.optionsFile())
 	ours, isServer := false, false
-	for _, arg := range bytes.Split(cmdline, []byte{0}) {
+	for arg := range bytes.SplitSeq(cmdline, []byte{0}) {
 		program := filepath.Base(string(arg))
 		ours = ours || bytes.Equal(arg, want)
 		usualName := strings.HasPrefix(program, "mysqld") || strings.HasPrefix(program, "mariadbd")

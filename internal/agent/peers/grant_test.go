@@ -34,7 +34,7 @@ func TestRequestGrant(t *testing.T) {
 		err    error
 	}{
 		"yes":      {answer: &tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(leadership.GrantTTL)}},
-		"no":       {answer: &tabletv1.ConfirmLeadershipResponse{Refusal: proto.String("no")}},
+		"no":       {answer: &tabletv1.ConfirmLeadershipResponse{Refusal: new("no")}},
 		"an error": {err: connect.NewError(connect.CodeInternal, errors.New("its disk is full"))},
 	} {
 		t.Run(name, func(t *testing.T) {

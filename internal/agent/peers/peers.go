@@ -19,7 +19,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
@@ -293,11 +292,11 @@ func (p *Peers) Report(unknowns map[string]string) *tabletv1.Peers {
 	now, out := time.Now(), &tabletv1.Peers{}
 	for _, alias := range slices.Sorted(maps.Keys(p.known)) {
 		known := p.known[alias]
-		seen := &tabletv1.Peer{Alias: proto.String(alias)}
+		seen := &tabletv1.Peer{Alias: new(alias)}
 		seen.Agent, seen.AgentSince = known.agent.report(now)
 		seen.Server, seen.ServerSince = known.server.report(now)
 		if known.term > 0 {
-			seen.Term = proto.Uint64(known.term)
+			seen.Term = new(known.term)
 		}
 		out.List = append(out.List, seen)
 	}

@@ -11,8 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
@@ -116,7 +114,7 @@ func closedPort(t *testing.T) uint32 {
 }
 
 func tablet(agent, server uint32) *topov1.Tablet {
-	return &topov1.Tablet{Host: proto.String("127.0.0.1"), AgentPort: &agent, MysqlPort: &server}
+	return &topov1.Tablet{Host: new("127.0.0.1"), AgentPort: &agent, MysqlPort: &server}
 }
 
 // await waits until the report satisfies ok.

@@ -21,8 +21,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/agent/clone"
 	"github.com/pelorusdb/pelorus/internal/agent/damage"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
@@ -149,7 +147,7 @@ func (r *Rejoin) Report(s *tabletv1.FullStatus) {
 	if err != nil {
 		s.Unknowns["errant"] = err.Error()
 	} else {
-		s.Errant = &tabletv1.ErrantStatus{Files: proto.Uint32(uint32(saved.Files))}
+		s.Errant = &tabletv1.ErrantStatus{Files: new(uint32(saved.Files))}
 		if saved.Files > 0 {
 			s.Errant.Newest = &saved.Newest
 		} else {

@@ -8,7 +8,6 @@ import (
 	"io"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/agent/clone"
 	"github.com/pelorusdb/pelorus/internal/agent/errant"
@@ -77,11 +76,11 @@ func (r *Rejoin) SaveErrant(
 		return nil, unavailable(err)
 	}
 	out := &tabletv1.SaveErrantResponse{
-		PrimaryPosition: proto.String(c.primary.Executed.String()), Errant: proto.String(c.found.String()),
+		PrimaryPosition: new(c.primary.Executed.String()), Errant: new(c.found.String()),
 		File: c.trimmed,
 	}
 	if c.local.Executed.Known() {
-		out.Position = proto.String(c.local.Executed.String())
+		out.Position = new(c.local.Executed.String())
 	}
 	if c.found.Unsaved != "" {
 		out.Unsaved = &c.found.Unsaved
@@ -283,7 +282,7 @@ func (r *Rejoin) SendData(
 	if err := out.Flush(); err != nil {
 		return err
 	}
-	return stream.Send(&tabletv1.SendDataResponse{Complete: proto.Bool(true)})
+	return stream.Send(&tabletv1.SendDataResponse{Complete: new(true)})
 }
 
 // streamWriter sends each write as a stream message.

@@ -13,8 +13,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // tcpProxy forwards connections to a server until it is closed.
@@ -126,7 +124,7 @@ func TestReconnector(t *testing.T) {
 			s := status()
 			reconnector.Observe(&tabletv1.ReplicationStatus{
 				SourceHost: s.SourceHost, SourcePort: s.SourcePort, Receiver: s.Receiver, LastIoErrno: s.LastIOErrno,
-				LastIoError: s.LastIOError, KeptStopped: proto.Bool(false),
+				LastIoError: s.LastIOError, KeptStopped: new(false),
 			})
 			return *s.Receiver == "Yes"
 		})

@@ -22,7 +22,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
@@ -307,7 +306,7 @@ func (s *feedSender) checkDDL(txns []tailer.Txn[cdc.Changes]) error {
 
 // addChanges adds what the filter selects of a transaction to a response.
 func (s *feedSender) addChanges(out *changev1.ReadChangesResponse, t *tailer.Txn[cdc.Changes], isHidden bool) error {
-	next := &changev1.Transaction{Committed: timestamppb.New(t.Time), More: proto.Bool(t.More)}
+	next := &changev1.Transaction{Committed: timestamppb.New(t.Time), More: new(t.More)}
 	if !isHidden {
 		next.Rows = t.Rows.Rows
 	}
@@ -340,7 +339,7 @@ func (s *feedSender) flush(out *changev1.ReadChangesResponse) error {
 		if err != nil {
 			return err
 		}
-		out.Position = proto.String(current.String())
+		out.Position = new(current.String())
 	}
 	s.lastSent, out.Snapshot = time.Now(), s.snapshot.Progress()
 	return s.send(out)

@@ -134,12 +134,12 @@ func (t *streamStatus) beginWrite(target string) (done func()) {
 
 // reportStall adds the current error or the slowest write to out. The caller must hold mu.
 func (t *streamStatus) reportStall(out *tabletv1.StreamStatus, sealer rowdata.Sealer) {
-	out.ErrorPermanent = proto.Bool(t.err != nil && t.remedy != "")
+	out.ErrorPermanent = new(t.err != nil && t.remedy != "")
 	if out.GetErrorPermanent() {
 		out.Remedy = &t.remedy
 	}
 	if t.err != nil {
-		out.Error = proto.String(describe(t.err, sealer))
+		out.Error = new(describe(t.err, sealer))
 		out.ErrorDetail = apierr.Detail(t.err)
 		out.StalledFor = durationpb.New(time.Since(t.failingSince))
 		return
@@ -149,7 +149,7 @@ func (t *streamStatus) reportStall(out *tabletv1.StreamStatus, sealer rowdata.Se
 	}
 	for target, began := range t.writes {
 		if d := time.Since(began); d >= max(slowWrite, out.GetStalledFor().AsDuration()) {
-			out.WaitsFor, out.StalledFor = proto.String("a write to "+target), durationpb.New(d)
+			out.WaitsFor, out.StalledFor = new("a write to "+target), durationpb.New(d)
 		}
 	}
 }
@@ -233,7 +233,7 @@ func (t *streamStatus) report(m *reshardv1.Movement, sealer rowdata.Sealer) *tab
 		out.RowsPerSecond = &t.rate
 		out.Indexing = &p.Copied
 		if p.Table != "" {
-			out.Table, out.TableRows, out.TableTotalRows = &p.Table, &p.TableRows, proto.Uint64(t.sizes[p.Table])
+			out.Table, out.TableRows, out.TableTotalRows = &p.Table, &p.TableRows, new(t.sizes[p.Table])
 		}
 	}
 	if !p.Committed.IsZero() {

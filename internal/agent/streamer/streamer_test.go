@@ -17,14 +17,14 @@ import (
 // one gets new streams, even if the streamer never observed the cancellation.
 func TestReusedWorkflowNameRestartsStream(t *testing.T) {
 	end := func(shard string) *reshardv1.MovementEnd {
-		return &reshardv1.MovementEnd{Keyspace: proto.String("shop"), Shard: &shard, Database: proto.String("shop")}
+		return &reshardv1.MovementEnd{Keyspace: new("shop"), Shard: &shard, Database: new("shop")}
 	}
 	movement := func(edit func(*reshardv1.Movement)) []*reshardv1.Movement {
 		m := &reshardv1.Movement{
-			Workflow: proto.String("shop.x"), Generation: proto.Uint32(1),
+			Workflow: new("shop.x"), Generation: proto.Uint32(1),
 			State:   reshardv1.MovementState_MOVEMENT_STATE_RUNNING.Enum(),
 			Sources: []*reshardv1.MovementEnd{end("0")}, Targets: []*reshardv1.MovementEnd{end("-80"), end("80-")},
-			Tables: []*reshardv1.MovedTable{{Name: proto.String("t")}},
+			Tables: []*reshardv1.MovedTable{{Name: new("t")}},
 		}
 		edit(m)
 		return []*reshardv1.Movement{m}
@@ -34,10 +34,10 @@ func TestReusedWorkflowNameRestartsStream(t *testing.T) {
 		wantRestart bool
 	}{
 		"unchanged":      {func(*reshardv1.Movement) {}, false},
-		"another speed":  {func(m *reshardv1.Movement) { m.NoThrottle = proto.Bool(true) }, false},
+		"another speed":  {func(m *reshardv1.Movement) { m.NoThrottle = new(true) }, false},
 		"another target": {func(m *reshardv1.Movement) { m.Targets[1] = end("80-c0") }, true},
 		"another source": {func(m *reshardv1.Movement) { m.Sources = append(m.Sources, end("1")) }, true},
-		"another table":  {func(m *reshardv1.Movement) { m.Tables[0].Name = proto.String("u") }, true},
+		"another table":  {func(m *reshardv1.Movement) { m.Tables[0].Name = new("u") }, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := New(Config{

@@ -168,8 +168,7 @@ func (j *job) run(ctx context.Context) (redo.Decision, error) {
 // replayOrDrop is run for a transaction that no longer exists on the server.
 func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
 	c, rec, err := j.lock(ctx)
-	var failed *replayError
-	if errors.As(err, &failed) {
+	if _, ok := errors.AsType[*replayError](err); ok {
 		return j.dropUnreadable(ctx, err)
 	}
 	if err != nil || c == nil {

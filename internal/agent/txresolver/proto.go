@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -21,7 +20,7 @@ const maxShown, maxShownBytes = 1000, 4096
 func (t *Transaction) ToProto(sealer rowdata.Sealer) *tabletv1.Transaction {
 	m := &tabletv1.Transaction{
 		TxnId: &t.TxnID, Participant: &t.Participant, Coordinator: &t.Coordinator, Age: durationpb.New(t.Age),
-		Attempts: proto.Uint32(uint32(t.Attempts)),
+		Attempts: new(uint32(t.Attempts)),
 	}
 	switch {
 	case t.ReplayFailed:
@@ -34,7 +33,7 @@ func (t *Transaction) ToProto(sealer rowdata.Sealer) *tabletv1.Transaction {
 		m.State = tabletv1.TransactionState_TRANSACTION_STATE_OPEN.Enum()
 	}
 	if t.Err != nil {
-		m.Error = proto.String(sealer.Seal(t.Err))
+		m.Error = new(sealer.Seal(t.Err))
 	}
 	if t.Statements != nil {
 		m.Database = &t.Database

@@ -38,7 +38,7 @@ func ParsePaths(m proto.Message, text string) ([]Path, error) {
 	}
 	known := Paths(m)
 	var out []Path
-	for _, part := range strings.Split(text, ",") {
+	for part := range strings.SplitSeq(text, ",") {
 		at := slices.IndexFunc(known, func(p Path) bool { return p.String() == strings.TrimSpace(part) })
 		if at < 0 {
 			return nil, fmt.Errorf("%s has no field %q; use field numbers, such as 11 or 12.4",

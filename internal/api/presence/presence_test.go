@@ -50,8 +50,8 @@ func TestProblemsAreFound(t *testing.T) {
 func sampleStatus() *tabletv1.FullStatus {
 	peer := func(alias string) *tabletv1.Peer { return &tabletv1.Peer{Alias: &alias, Term: proto.Uint64(7)} }
 	return &tabletv1.FullStatus{
-		Alias: proto.String("a-1"), TakenAt: timestamppb.New(timestamppb.Now().AsTime()),
-		Server: &tabletv1.ServerStatus{Running: proto.Bool(false), Pid: proto.Uint32(0)},
+		Alias: new("a-1"), TakenAt: timestamppb.New(timestamppb.Now().AsTime()),
+		Server: &tabletv1.ServerStatus{Running: new(false), Pid: proto.Uint32(0)},
 		Peers:  &tabletv1.Peers{List: []*tabletv1.Peer{peer("a-2"), peer("a-3")}},
 	}
 }

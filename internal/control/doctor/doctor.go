@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -32,7 +31,7 @@ type Findings struct {
 // Add adds a finding. scope names the affected object, and hint tells the operator what to do.
 func (f *Findings) Add(severity controlv1.Severity, code, scope, message, hint string) {
 	f.List = append(f.List, &controlv1.Finding{
-		Severity: severity.Enum(), Code: &code, Scope: &scope, Message: &message, Hint: proto.String(hint),
+		Severity: severity.Enum(), Code: &code, Scope: &scope, Message: &message, Hint: new(hint),
 	})
 }
 

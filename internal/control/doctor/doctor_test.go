@@ -24,7 +24,7 @@ import (
 func TestHiddenFields(t *testing.T) {
 	now := timestamppb.New(time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC))
 	full := &controlv1.TabletStatus{
-		ReceivedAt: now, Stale: proto.Bool(false), Health: controlv1.Health_HEALTH_OK.Enum(),
+		ReceivedAt: now, Stale: new(false), Health: controlv1.Health_HEALTH_OK.Enum(),
 		Status: &tabletv1.FullStatus{
 			TakenAt: now, Server: &tabletv1.ServerStatus{
 				DiskFreeBytes: proto.Uint64(1), DiskTotalBytes: proto.Uint64(100),

@@ -8,8 +8,6 @@ import (
 	"strconv"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
@@ -120,7 +118,7 @@ type Skew struct {
 func PlanUpgrade(c Cluster) (*controlv1.Upgrade, []Skew) {
 	newest := c.newest()
 	out := &controlv1.Upgrade{
-		Newest: proto.String(newest), Components: c.components(), Next: c.nextSteps(newest),
+		Newest: new(newest), Components: c.components(), Next: c.nextSteps(newest),
 		IncompleteAnalyses: c.limitedAnalyses(newest),
 	}
 	for _, n := range c.Nodes {

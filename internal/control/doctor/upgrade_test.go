@@ -233,7 +233,7 @@ func TestLimitedAnalyses(t *testing.T) {
 		{"a field is hidden", limited(status("2.4.0", nil), status("2.4.0", noDisk)),
 			"disk_stalled: zone1-102 lack server.disk_free_bytes"},
 		{"replication is not configured", limited(status("2.4.0", func(s *tabletv1.FullStatus) {
-			s.Replication = &tabletv1.ReplicationStatus{Configured: proto.Bool(false)}
+			s.Replication = &tabletv1.ReplicationStatus{Configured: new(false)}
 			delete(s.Unknowns, "lag")
 			delete(s.Unknowns, "lag.heartbeat_lag")
 		})), ""},

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -47,7 +46,7 @@ func (r Reporter) Keyspace(ctx context.Context, v *topo.KeyspaceView) *controlv1
 	names := shardNames(v)
 	first := v.Databases[v.Name]
 	out := &controlv1.KeyspaceStatus{
-		Name: &v.Name, Keyspace: v.Record, HasVschema: proto.Bool(first != nil && first.VSchema != ""),
+		Name: &v.Name, Keyspace: v.Record, HasVschema: new(first != nil && first.VSchema != ""),
 		Shards: make([]*controlv1.ShardStatus, len(names)),
 	}
 	fanout.Do(maxHealthProbes, names, func(i int, name string) {
@@ -91,7 +90,7 @@ func (r Reporter) Shard(ctx context.Context, v *topo.KeyspaceView, name string) 
 	out.Health = healthToProto(sum.Health)
 	out.Reasons = sum.Reasons
 	if sum.Health == evidence.Down {
-		out.Advice = proto.String(doctor.Advice(out, sum.Outage, view.Findings, view.Input.History))
+		out.Advice = new(doctor.Advice(out, sum.Outage, view.Findings, view.Input.History))
 	}
 	return out
 }
@@ -122,7 +121,7 @@ func (r Reporter) Tablet(t *topov1.Tablet, shard *topov1.Shard) *controlv1.Table
 	now := time.Now()
 	sum := evidence.TabletHealth(o, shard, now)
 	out := &controlv1.TabletStatus{
-		Tablet: t, Status: o.Status, Stale: proto.Bool(o.Stale(now)), Health: healthToProto(sum.Health),
+		Tablet: t, Status: o.Status, Stale: new(o.Stale(now)), Health: healthToProto(sum.Health),
 		Reasons: sum.Reasons,
 	}
 	if o.Status != nil {

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -143,7 +142,7 @@ func (st *starter) createRoot(ctx context.Context, a *controlClient) error {
 		return nil
 	}
 	if _, err := callControl(ctx, st, a.users.SetUser,
-		&controlv1.SetUserRequest{Name: proto.String("root"), Password: new("")}); err != nil {
+		&controlv1.SetUserRequest{Name: new("root"), Password: new("")}); err != nil {
 		return fmt.Errorf("create gateway user root: %w", err)
 	}
 	return nil

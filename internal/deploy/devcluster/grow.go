@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -117,7 +116,7 @@ func AddShards(ctx context.Context, dir, keyspace string, shards []string, repli
 			}
 		}
 		for _, name := range shards {
-			req := &controlv1.CreateShardRequest{Keyspace: &keyspace, Name: &name, IfNotExists: proto.Bool(true)}
+			req := &controlv1.CreateShardRequest{Keyspace: &keyspace, Name: &name, IfNotExists: new(true)}
 			if _, err := callControl(ctx, st, api.shards.CreateShard, req); err != nil {
 				return fmt.Errorf("create shard %s/%s: %w", keyspace, name, err)
 			}
@@ -146,7 +145,7 @@ const (
 // initShard elects the first primary of a shard that was added by hand.
 func (st *starter) initShard(ctx context.Context, api *controlClient, keyspace, shard string) error {
 	req := &controlv1.InitShardRequest{
-		Keyspace: &keyspace, Name: &shard, Primary: proto.String(st.d.state.firstTablet(keyspace, shard)),
+		Keyspace: &keyspace, Name: &shard, Primary: new(st.d.state.firstTablet(keyspace, shard)),
 		Timeout: durationpb.New(initTimeout),
 	}
 	control := st.d.working(st.d.state.byRole(RoleControl)[0])

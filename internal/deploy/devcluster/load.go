@@ -11,7 +11,6 @@ import (
 
 	"connectrpc.com/connect"
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -139,7 +138,7 @@ func (st *starter) loadSchema(ctx context.Context, api *controlClient, k spec.Ke
 	}
 	// A dry run returns the statements of the file one by one.
 	res, err := callControl(ctx, st, api.keyspaces.ApplySchema,
-		&controlv1.ApplySchemaRequest{Database: &k.Name, Sql: &text, DryRun: proto.Bool(true)})
+		&controlv1.ApplySchemaRequest{Database: &k.Name, Sql: &text, DryRun: new(true)})
 	if err != nil {
 		return err
 	}

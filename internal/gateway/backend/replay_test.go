@@ -32,7 +32,7 @@ func TestCoordinatorFirst(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var parts []*ShardSession
-			for _, p := range strings.Fields(c.parts) {
+			for p := range strings.FieldsSeq(c.parts) {
 				name, reason, _ := strings.Cut(p, "=")
 				parts = append(parts, &ShardSession{
 					shard: discoverytest.Keyspace("k", &discovery.Shard{Name: name}).Shards[0], unsafeReason: reason,

@@ -518,8 +518,7 @@ func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Que
 	rows, err := c.QueryBytes(ctx, r.b.textFor(c, sh, q))
 	if err != nil {
 		// Only after an ERR packet is the connection known to be between responses.
-		var my *wire.MySQLError
-		if errors.As(err, &my) {
+		if _, ok := errors.AsType[*wire.MySQLError](err); ok {
 			c.Release()
 		} else {
 			c.Discard()

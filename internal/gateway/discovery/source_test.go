@@ -18,10 +18,10 @@ func (x *fixture) setImport(sourceServes bool, user, sealed string) *Snapshot {
 	ks.Imports = nil
 	if user != "" {
 		ks.Imports = &topov1.Imports{List: []*topov1.Import{{
-			Workflow: ptr("shop.in"), SourceServes: &sourceServes,
+			Workflow: new("shop.in"), SourceServes: &sourceServes,
 			Databases: &topov1.DatabaseNames{List: []string{"shop"}},
 			Source: &topov1.ExternalServer{
-				Host: ptr("db"), User: &user, SealedPasswords: &topov1.SealedPasswords{List: [][]byte{[]byte(sealed)}},
+				Host: new("db"), User: &user, SealedPasswords: &topov1.SealedPasswords{List: [][]byte{[]byte(sealed)}},
 			},
 		}}}
 	}

@@ -22,8 +22,6 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func ptr[T any](v T) *T { return &v }
-
 // fixture is an in-memory topology with a Watcher.
 type fixture struct {
 	t   *testing.T
@@ -119,10 +117,10 @@ func (x *fixture) await(what string, ok func(*Snapshot) bool) *Snapshot {
 
 func (x *fixture) keyspace(name string, shards ...string) {
 	x.t.Helper()
-	x.must(x.top.CreateKeyspace(x.t.Context(), &topov1.Keyspace{Name: ptr(name)}))
+	x.must(x.top.CreateKeyspace(x.t.Context(), &topov1.Keyspace{Name: new(name)}))
 	for _, sh := range shards {
 		x.must(x.top.CreateShard(x.t.Context(), &topov1.Shard{
-			Keyspace: ptr(name), Name: ptr(sh), Term: ptr(uint64(1)), Serving: ptr(true),
+			Keyspace: new(name), Name: new(sh), Term: new(uint64(1)), Serving: new(true),
 		}))
 	}
 }
@@ -131,9 +129,9 @@ func (x *fixture) tablet(uid uint32, ks, shard string, typ topov1.TabletType, po
 	x.t.Helper()
 	alias := topo.Alias("zone1", uid)
 	x.must(x.top.CreateTablet(x.t.Context(), &topov1.Tablet{
-		Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uid), Keyspace: ptr(ks), Shard: ptr(shard),
-		Type: typ.Enum(), Host: ptr("127.0.0.1"), MysqlPort: ptr(port), ServerVersion: ptr("9.7.0"),
-		Flavor: ptr("mysql"),
+		Alias: new(alias), Cell: new("zone1"), Uid: new(uid), Keyspace: new(ks), Shard: new(shard),
+		Type: typ.Enum(), Host: new("127.0.0.1"), MysqlPort: new(port), ServerVersion: new("9.7.0"),
+		Flavor: new("mysql"),
 	}))
 	return alias
 }
@@ -142,7 +140,7 @@ func (x *fixture) tablet(uid uint32, ks, shard string, typ topov1.TabletType, po
 func (x *fixture) setPrimary(ks, shard, alias string, term uint64) {
 	x.t.Helper()
 	x.must(x.top.UpdateShard(x.t.Context(), ks, shard, func(s *topov1.Shard) error {
-		s.Primary, s.Term = ptr(alias), ptr(term)
+		s.Primary, s.Term = new(alias), new(term)
 		return nil
 	}))
 }
@@ -258,8 +256,8 @@ func TestPlannedReparentIdleSessions(t *testing.T) {
 	reparent := func(to string, term, oldTerm uint64) *Shard {
 		t.Helper()
 		x.must(x.top.UpdateShard(t.Context(), "k", "-", func(s *topov1.Shard) error {
-			s.Primary, s.Term = ptr(to), ptr(term)
-			s.Switchover = &topov1.Switchover{Term: ptr(oldTerm), Idle: &topov1.IdleSessions{Ids: []uint32{7}}}
+			s.Primary, s.Term = new(to), new(term)
+			s.Switchover = &topov1.Switchover{Term: new(oldTerm), Idle: &topov1.IdleSessions{Ids: []uint32{7}}}
 			return nil
 		}))
 		return x.await("the next term", func(s *Snapshot) bool {
@@ -388,7 +386,7 @@ func TestVSchemaProblems(t *testing.T) {
 		if err != nil {
 			rev = 0
 		}
-		_, err = x.top.PutVSchema(t.Context(), ks, &topov1.VSchema{Json: ptr(json)}, rev)
+		_, err = x.top.PutVSchema(t.Context(), ks, &topov1.VSchema{Json: new(json)}, rev)
 		x.must(err)
 	}
 	put("good",
@@ -446,11 +444,11 @@ func TestLocalSocket(t *testing.T) {
 	for host, want := range map[string]string{
 		"127.0.0.1": "/s", "::1": "/s", "10.0.0.1": "", "localhost": "", "db1.example": "", "": "",
 	} {
-		if got := localSocket(&topov1.Tablet{Host: &host, MysqlSocket: ptr("/s")}); got != want {
+		if got := localSocket(&topov1.Tablet{Host: &host, MysqlSocket: new("/s")}); got != want {
 			t.Errorf("%q: %q, want %q", host, got, want)
 		}
 	}
-	if got := localSocket(&topov1.Tablet{Host: ptr("127.0.0.1")}); got != "" {
+	if got := localSocket(&topov1.Tablet{Host: new("127.0.0.1")}); got != "" {
 		t.Errorf("tablet record without a socket path: %q", got)
 	}
 }

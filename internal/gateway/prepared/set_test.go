@@ -132,7 +132,7 @@ func TestBind(t *testing.T) {
 		}
 		named := NewNamed(tree, []byte(c.text), nil, parse.Mode{})
 		var values []param.Value
-		for _, literal := range strings.Fields(c.values) {
+		for literal := range strings.FieldsSeq(c.values) {
 			values = append(values, param.FromSQL(literal, parse.Mode{}))
 		}
 		got, err := named.Bind(parse.Mode{}, nil, values)

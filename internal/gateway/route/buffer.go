@@ -96,8 +96,7 @@ func IsReadOnly(my *wire.MySQLError) bool {
 // IsUnreachable reports whether a connection attempt failed because the server is down, shutting
 // down or not accepting clients.
 func IsUnreachable(err error) bool {
-	var my *wire.MySQLError
-	if errors.As(err, &my) {
+	if my, ok := errors.AsType[*wire.MySQLError](err); ok {
 		// The application account is locked while the shard is not serving.
 		return my.Errno == errno.OfflineMode || IsDisconnect(my) || errno.IsAccountLocked(err)
 	}

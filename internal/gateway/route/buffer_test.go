@@ -41,15 +41,15 @@ func testBufferUsesSingleProber(t *testing.T, first string) {
 			t.Fatal(err)
 		}
 	}
-	must(top.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}))
+	must(top.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: new("shop")}))
 	must(top.CreateShard(t.Context(), &topov1.Shard{
-		Keyspace: proto.String("shop"), Name: proto.String("0"), Term: proto.Uint64(2), Primary: proto.String("z-2"),
-		Serving: proto.Bool(true),
+		Keyspace: new("shop"), Name: new("0"), Term: proto.Uint64(2), Primary: new("z-2"),
+		Serving: new(true),
 	}))
 	must(top.CreateTablet(t.Context(), &topov1.Tablet{
-		Alias: proto.String("z-2"), Cell: proto.String("z"), Uid: proto.Uint32(2), Keyspace: proto.String("shop"),
-		Shard: proto.String("0"),
-		Type:  topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: proto.String("10.0.0.2"),
+		Alias: new("z-2"), Cell: new("z"), Uid: proto.Uint32(2), Keyspace: new("shop"),
+		Shard: new("0"),
+		Type:  topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: new("10.0.0.2"),
 		MysqlPort: proto.Uint32(3306),
 	}))
 	w := discovery.NewWatcher(top, discovery.Config{

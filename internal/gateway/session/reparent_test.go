@@ -90,7 +90,7 @@ func TestWriteLostDuringPlannedReparent(t *testing.T) {
 				}
 				swapped <- top.UpdateShard(context.WithoutCancel(t.Context()), "plain",
 					"-", func(rec *topov1.Shard) error {
-						rec.Primary = proto.String(newPrimaryAlias)
+						rec.Primary = new(newPrimaryAlias)
 						proto.Merge(rec, tt.next(id))
 						return nil
 					})
@@ -140,10 +140,10 @@ func addReplica(t *testing.T, top *topo.Topo, m scriptedServer) {
 		t.Fatal(err)
 	}
 	err = top.CreateTablet(t.Context(), &topov1.Tablet{
-		Alias: proto.String(newPrimaryAlias), Cell: proto.String("zone1"), Uid: proto.Uint32(200),
-		Keyspace: proto.String("plain"), Shard: proto.String("-"),
-		Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: &host, MysqlPort: proto.Uint32(uint32(n)),
-		Flavor: proto.String("mysql"), ServerVersion: proto.String("9.7.4"),
+		Alias: new(newPrimaryAlias), Cell: new("zone1"), Uid: proto.Uint32(200),
+		Keyspace: new("plain"), Shard: new("-"),
+		Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: &host, MysqlPort: new(uint32(n)),
+		Flavor: new("mysql"), ServerVersion: new("9.7.4"),
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -4,8 +4,6 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // TestMatchesStatement checks that a feed includes the statements that affect its tables and never
@@ -28,9 +26,9 @@ func TestMatchesStatement(t *testing.T) {
 		"SET PASSWORD FOR item = 'update'":                     {},
 	} {
 		for i, req := range []*changev1.ReadChangesRequest{
-			{AllTables: proto.Bool(true)}, {Tables: []*changev1.TableFilter{{Name: proto.String("item")}}},
+			{AllTables: new(true)}, {Tables: []*changev1.TableFilter{{Name: new("item")}}},
 		} {
-			req.Database = proto.String("shop")
+			req.Database = new("shop")
 			f, err := NewFilter(req, "-", nil)
 			if err != nil {
 				t.Fatal(err)

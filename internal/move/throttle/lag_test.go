@@ -11,7 +11,7 @@ import (
 )
 
 func TestReplicaLag(t *testing.T) {
-	yes, minute := proto.String("Yes"), durationpb.New(time.Minute)
+	yes, minute := new("Yes"), durationpb.New(time.Minute)
 	for name, tt := range map[string]struct {
 		lag   *tabletv1.LagStatus
 		delay *durationpb.Duration

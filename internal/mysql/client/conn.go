@@ -361,8 +361,7 @@ func (k *call) rejectFileRequest(err error) error {
 		return e
 	}
 	if _, e := k.read(); e != nil {
-		var mysqlErr *wire.MySQLError
-		if !errors.As(e, &mysqlErr) {
+		if _, ok := errors.AsType[*wire.MySQLError](e); !ok {
 			return e
 		}
 	}

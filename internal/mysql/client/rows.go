@@ -136,9 +136,8 @@ func (r *Rows) endResult(p []byte) {
 func (r *Rows) finish(err error) {
 	r.closed, r.inRows, r.raw = true, false, nil
 	r.k.c.busy = false
-	var fileErr *noFileError
 	// The server has answered the empty file, so the connection stays usable.
-	if errors.As(err, &fileErr) {
+	if fileErr, ok := errors.AsType[*noFileError](err); ok {
 		if e := r.k.done(nil); e == nil {
 			r.err = fileErr.err
 			return

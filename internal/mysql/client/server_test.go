@@ -80,21 +80,17 @@ func startServer(t *testing.T, cfg *wire.ServerConfig) *fakeServer {
 		if a[0] == "tcp" {
 			s.addr = l.Addr().String()
 		}
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			for {
 				nc, err := l.Accept()
 				if err != nil {
 					return
 				}
-				wg.Add(1)
-				go func() {
-					defer wg.Done()
+				wg.Go(func() {
 					s.serve(nc)
-				}()
+				})
 			}
-		}()
+		})
 		t.Cleanup(func() { l.Close() })
 	}
 	return s
@@ -416,7 +412,7 @@ func TestCommandLineClients(t *testing.T) {
 			{"mariadb compressed", maria, append(tcp, "--skip-ssl", "--compress"), "native"},
 			{"mariadb tls compressed", maria, append(tcp, "--ssl", "--compress"), "ed25519"},
 		} {
-			for _, user := range strings.Fields(tt.users) {
+			for user := range strings.FieldsSeq(tt.users) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				args := append(append([]string{}, tt.args...), "-u"+user, "-p"+secret, "-e", "DO 1", "shop")
 				out, err := osexec.CommandContext(ctx, tt.bin, args...).CombinedOutput()

@@ -3,6 +3,7 @@ package flavor
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -273,9 +274,7 @@ func TestSemiSync(t *testing.T) {
 		"enabled": "OFF", "wait_point": "AFTER_COMMIT", "timeout": "10000", "wait_no_slave": "OFF",
 	} {
 		vars := map[string]string{}
-		for k, v := range good {
-			vars[k] = v
-		}
+		maps.Copy(vars, good)
 		vars["rpl_semi_sync_master_"+name] = bad
 		if got := old.ParseSemiSync(vars, nil).Lossless(); got != fact.False {
 			t.Errorf("%s=%s: lossless %v", name, bad, got)

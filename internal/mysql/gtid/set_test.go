@@ -312,7 +312,7 @@ func bigSet(step int64) string {
 	var b strings.Builder
 	for i := range 400 {
 		fmt.Fprintf(&b, "%08x-71ca-11e1-9e33-c80aa9429562", i*7919)
-		for j := int64(0); j < 16; j++ {
+		for j := range int64(16) {
 			fmt.Fprintf(&b, ":%d-%d", j*1000*step+1, j*1000*step+500)
 		}
 		b.WriteByte(',')

@@ -506,8 +506,7 @@ func badHandshake(c *Conn, err error) error {
 }
 
 func asMySQLError(err error) *MySQLError {
-	var e *MySQLError
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*MySQLError](err); ok {
 		return e
 	}
 	return Errorf(errno.Unknown, "%v", err)

@@ -28,14 +28,14 @@ func TestSuccessors(t *testing.T) {
 			var shards []*changev1.ShardPosition
 			for _, name := range layouts[last] {
 				shards = append(shards, &changev1.ShardPosition{
-					Shard: &name, Position: proto.String(strconv.Itoa(len(history))),
-					Since: proto.Int64(int64(len(history))),
+					Shard: &name, Position: new(strconv.Itoa(len(history))),
+					Since: new(int64(len(history))),
 				})
 			}
 			history = append(history, shards)
 		}
 		keys, _ := vindex.ParseShardName([]string{"-", "60-90"}[round%2])
-		c := &cursor{Cursor: &changev1.Cursor{KeyRange: proto.String(keys.Name())}}
+		c := &cursor{Cursor: &changev1.Cursor{KeyRange: new(keys.Name())}}
 		for _, s := range history[0] {
 			if keyRangeOf(s).Intersects(keys) {
 				c.Shards = append(c.Shards, s)
@@ -82,9 +82,9 @@ func TestSuccessors(t *testing.T) {
 
 // FuzzCursor checks that every cursor that parses is usable.
 func FuzzCursor(f *testing.F) {
-	one := &changev1.ShardPosition{Shard: proto.String("-80"), Position: proto.String("0-1-5")}
+	one := &changev1.ShardPosition{Shard: new("-80"), Position: new("0-1-5")}
 	text, err := (&cursor{
-		Cursor: &changev1.Cursor{KeyRange: proto.String("-"), Shards: []*changev1.ShardPosition{one}},
+		Cursor: &changev1.Cursor{KeyRange: new("-"), Shards: []*changev1.ShardPosition{one}},
 	}).encode()
 	if err != nil {
 		f.Fatal(err)

@@ -9,8 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -29,7 +27,7 @@ func (d Deps) agentRequest(
 	ctx context.Context, db *movement.Database, req *controlv1.WatchChangesRequest, keys vindex.KeyRange,
 ) (*changev1.ReadChangesRequest, error) {
 	out := &changev1.ReadChangesRequest{
-		Database: new(db.DBName), AllTables: proto.Bool(len(req.GetTables()) == 0), KeyRange: proto.String(keys.Name()),
+		Database: new(db.DBName), AllTables: new(len(req.GetTables()) == 0), KeyRange: new(keys.Name()),
 		RefusesCascades: new(!req.GetWithoutCascades()),
 	}
 	for _, t := range req.GetTables() {

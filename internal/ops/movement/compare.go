@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize/english"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -419,21 +418,21 @@ func (c *comparison) setFacts() error {
 
 // result summarizes the diff for the operator.
 func (c *comparison) result(id string) *workflowv1.Evidence {
-	e := &workflowv1.Evidence{Problem: proto.String("no_difference"), Scope: &id}
+	e := &workflowv1.Evidence{Problem: new("no_difference"), Scope: &id}
 	for _, f := range c.Found {
 		e.Observations = append(e.Observations, &workflowv1.Observation{
-			Fact: proto.String("table " + f.Table), Value: &f.Row,
+			Fact: new("table " + f.Table), Value: &f.Row,
 		})
 	}
 	summary := fmt.Sprintf("%s compared, and source and target are the same",
 		english.Plural(int(c.Rows), "row was", "rows were"))
 	if c.Unverified > 0 {
-		e.Problem = proto.String(ProblemNotAllCompared)
+		e.Problem = new(ProblemNotAllCompared)
 		summary = fmt.Sprintf("%s %s checked, and no difference was found", prose.Count(c.Rows, "row"),
 			prose.Pick(c.Rows, "was", "were"))
 	}
 	if c.Wrong > 0 {
-		e.Problem = proto.String(ProblemRowsDiffer)
+		e.Problem = new(ProblemRowsDiffer)
 		summary = fmt.Sprintf("%s %s compared, and %d %s", prose.Count(c.Rows, "row"),
 			prose.Pick(c.Rows, "was", "were"), c.Wrong, prose.Pick(c.Wrong, "differs", "differ"))
 	}

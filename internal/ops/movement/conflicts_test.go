@@ -36,13 +36,13 @@ func newMergeFixture(t *testing.T, flavor string) *mergeFixture {
 		return c
 	}
 	end := func(shard string) *reshardv1.MovementEnd {
-		return &reshardv1.MovementEnd{Keyspace: proto.String("shop"), Shard: &shard, Database: proto.String("shop")}
+		return &reshardv1.MovementEnd{Keyspace: new("shop"), Shard: &shard, Database: new("shop")}
 	}
 	m := &reshardv1.Movement{
-		Workflow: proto.String("shop.merge"), Generation: proto.Uint32(1),
+		Workflow: new("shop.merge"), Generation: proto.Uint32(1),
 		Sources: []*reshardv1.MovementEnd{end("-80"), end("80-")}, Targets: []*reshardv1.MovementEnd{end("-")},
 		Tables: []*reshardv1.MovedTable{
-			{Name: proto.String("item"), OnSources: &reshardv1.Placement{Columns: []string{"owner"}}},
+			{Name: new("item"), OnSources: &reshardv1.Placement{Columns: []string{"owner"}}},
 		},
 	}
 	var started []*servers.Server

@@ -10,7 +10,6 @@ import (
 	"sync"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -536,7 +535,7 @@ func (j *Job) AdminQuery(ctx context.Context, p *shards.Primary, sql string) ([]
 
 func (j *Job) adminQuery(ctx context.Context, p *shards.Primary, sql string, maxRows int) ([][]string, error) {
 	resp, err := j.Agents.Agent(p.Tablet).ExecuteSql(ctx,
-		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, MaxRows: proto.Uint32(uint32(maxRows))}))
+		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, MaxRows: new(uint32(maxRows))}))
 	if err != nil {
 		return nil, err
 	}

@@ -245,7 +245,7 @@ func (b *batch) isRunning() bool {
 }
 
 func setError(r *controlv1.ShardSchemaResult, err error) {
-	r.Error = proto.String(err.Error())
+	r.Error = new(err.Error())
 	r.ErrorDetail = apierr.Detail(err)
 }
 

@@ -9,8 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
@@ -267,8 +265,8 @@ func (c *checkpoint) finish(scope string) error {
 func (c *checkpoint) partialResult(scope string) *workflowv1.Evidence {
 	e := c.result(scope)
 	if c.wrong == 0 {
-		e.Problem = proto.String("not_all_compared")
-		e.Decision = proto.String("no difference in the " + prose.Count(c.rows, "row") +
+		e.Problem = new("not_all_compared")
+		e.Decision = new("no difference in the " + prose.Count(c.rows, "row") +
 			" before the last interruption")
 	}
 	return e
@@ -276,19 +274,19 @@ func (c *checkpoint) partialResult(scope string) *workflowv1.Evidence {
 
 // result summarizes the verification for the operator.
 func (c *checkpoint) result(scope string) *workflowv1.Evidence {
-	e := &workflowv1.Evidence{Problem: proto.String("no_difference"), Scope: &scope, Unknown: c.skipped}
+	e := &workflowv1.Evidence{Problem: new("no_difference"), Scope: &scope, Unknown: c.skipped}
 	rowsWere := prose.Count(c.rows, "row") + prose.Pick(c.rows, " was", " were")
 	summary := rowsWere + " compared, and " + prose.Pick(c.rows, "it is", "all are") + " correct"
 	if c.unverified > 0 {
-		e.Problem = proto.String("not_all_compared")
+		e.Problem = new("not_all_compared")
 		summary = rowsWere + " checked, and no difference was found"
 	}
 	if len(c.skipped) > 0 {
-		e.Problem = proto.String("not_all_compared")
+		e.Problem = new("not_all_compared")
 		summary += "; the items listed below could not be compared"
 	}
 	if c.wrong > 0 {
-		e.Problem = proto.String("rows_differ")
+		e.Problem = new("rows_differ")
 		summary = fmt.Sprintf("%s compared, and %d %s", rowsWere, c.wrong,
 			prose.Pick(c.wrong, "differs or is misplaced", "differ or are misplaced"))
 		if int(c.wrong) > len(c.findings) {

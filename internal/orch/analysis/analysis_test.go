@@ -106,12 +106,12 @@ func TestErrantDetectedWhenSourceRejectsGTID(t *testing.T) {
 		s := et.New("mariadb")
 		p, st := s.Status(et.Primary).Server, s.Status(et.Near)
 		p.BinlogState = p.Executed
-		st.PrimaryTerm, st.Server.Executed, st.Server.BinlogState = proto.Uint64(et.Term-1), proto.String("0-777-2"),
-			proto.String("0-777-2")
+		st.PrimaryTerm, st.Server.Executed, st.Server.BinlogState = proto.Uint64(et.Term-1), new("0-777-2"),
+			new("0-777-2")
 		r := st.Replication
 		if rejected {
-			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("No"), proto.Uint32(1236),
-				proto.String("0-777-2, which is not in the master's binlog")
+			r.Receiver, r.LastIoErrno, r.LastIoError = new("No"), proto.Uint32(1236),
+				new("0-777-2, which is not in the master's binlog")
 		}
 		found := analysis.Analyze(s.Build())
 		if slices.ContainsFunc(found, func(f analysis.Finding) bool {
@@ -139,7 +139,7 @@ func TestDiskOfDeadServer(t *testing.T) {
 		plain := dead(func(*tabletv1.ServerStatus) {})
 		for name, disk := range map[string]func(*tabletv1.ServerStatus){
 			"full":      func(sv *tabletv1.ServerStatus) { sv.DiskFreeBytes = proto.Uint64(1 << 20) },
-			"read-only": func(sv *tabletv1.ServerStatus) { sv.DiskReadOnly = proto.Bool(true) },
+			"read-only": func(sv *tabletv1.ServerStatus) { sv.DiskReadOnly = new(true) },
 		} {
 			f := dead(disk)
 			if f.Description != plain.Description+", and its disk is full or read-only" || f.Status != plain.Status ||
@@ -284,14 +284,14 @@ func priorityCases() []priorityCase {
 	}
 	return []priorityCase{
 		{"dead primary takes priority over replicas", all(stopped, func(s testShard) {
-			s.Status(et.Near).Replication.SourceHost = proto.String("10.0.0.9")
+			s.Status(et.Near).Replication.SourceHost = new("10.0.0.9")
 			s.KillServer(et.Primary)
 		}), map[analysis.Code]analysis.Status{analysis.PrimaryServerDead: analysis.Repair}},
 		{"an asynchronous primary is starting with its agent", func(s testShard) {
 			s.KillServer(et.Primary)
 			s.Keyspace.Durability = topov1.Durability_DURABILITY_NONE.Enum()
 			st := s.Status(et.Primary)
-			st.Server.Running, st.Server.Starting, st.AgentStartedAt = proto.Bool(true), proto.Bool(true),
+			st.Server.Running, st.Server.Starting, st.AgentStartedAt = new(true), new(true),
 				st.GetTakenAt()
 		}, map[analysis.Code]analysis.Status{analysis.PrimaryServerDead: analysis.Unconfirmed}},
 		{"server-down report predates the promotion", func(s testShard) {
@@ -299,8 +299,8 @@ func priorityCases() []priorityCase {
 			s.Status(et.Primary).Term = proto.Uint64(et.Term - 1)
 			for _, alias := range et.Replicas() { // first connection attempt
 				r := s.Status(alias).Replication
-				r.Receiver, r.LastIoErrno, r.LastIoError, r.SilentFor = proto.String("Connecting"), proto.Uint32(0),
-					proto.String(""), nil
+				r.Receiver, r.LastIoErrno, r.LastIoError, r.SilentFor = new("Connecting"), proto.Uint32(0),
+					new(""), nil
 			}
 		}, map[analysis.Code]analysis.Status{analysis.PrimaryServerDead: analysis.Unconfirmed}},
 		{"errant transactions take priority over stopped threads", all(errant, stopped),

@@ -49,8 +49,8 @@ func facts(out []reflect.Value, v reflect.Value) []reflect.Value {
 		if v.Type().Implements(factInterface) {
 			return append(out, v)
 		}
-		for i := range v.NumField() {
-			if f := v.Field(i); f.CanSet() {
+		for _, f := range v.Fields() {
+			if f.CanSet() {
 				out = facts(out, f)
 			}
 		}

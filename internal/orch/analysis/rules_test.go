@@ -31,12 +31,12 @@ func seconds(n int) *durationpb.Duration { return durationpb.New(time.Duration(n
 // receiverStops and applierStops stop a replica's thread with an error.
 func receiverStops(s testShard, alias string, errno uint32, text string) {
 	r := s.Status(alias).Replication
-	r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("No"), &errno, &text
+	r.Receiver, r.LastIoErrno, r.LastIoError = new("No"), &errno, &text
 }
 
 func applierStops(s testShard, alias string, errno uint32) {
 	r := s.Status(alias).Replication
-	r.Applier, r.LastSqlErrno = proto.String("No"), &errno
+	r.Applier, r.LastSqlErrno = new("No"), &errno
 }
 
 func healthy(testShard) {}
@@ -56,10 +56,10 @@ func outdatedRecord(s testShard) {
 }
 
 // errant adds errant transactions to a replica.
-func errant(s testShard) { s.Status(et.Near).Server.Executed = proto.String(s.GTIDs(100, 2, 3)) }
+func errant(s testShard) { s.Status(et.Near).Server.Executed = new(s.GTIDs(100, 2, 3)) }
 
 // fenced marks the primary as fenced by its agent.
-func fenced(s testShard) { s.Status(et.Primary).Fenced = proto.Bool(true) }
+func fenced(s testShard) { s.Status(et.Primary).Fenced = new(true) }
 
 // all combines changes, which are applied in order.
 func all(fs ...func(testShard)) func(testShard) {
@@ -114,7 +114,7 @@ func failedPrimaryExamples() []example {
 		},
 		{
 			code: analysis.PrimaryUnregistered, tablet: "z-9", yes: func(s testShard) {
-				s.Input.Shard.Primary = proto.String("z-9")
+				s.Input.Shard.Primary = new("z-9")
 			}, no: healthy, unknown: topologyDown,
 		},
 		{
@@ -219,20 +219,20 @@ func splitBrainExamples() []example {
 		},
 		{
 			code: analysis.TwoPrimaries, tablet: et.Primary,
-			yes:     func(s testShard) { actsAsPrimary(s); s.Status(et.Near).Server.ReadOnly = proto.Bool(false) },
+			yes:     func(s testShard) { actsAsPrimary(s); s.Status(et.Near).Server.ReadOnly = new(false) },
 			no:      actsAsPrimary,
 			unknown: func(s testShard) { actsAsPrimary(s); s.Status(et.Near).Server.ReadOnly = nil },
 		},
 		{
 			code: analysis.ReplicaWritable, tablet: et.Near,
-			yes: func(s testShard) { s.Status(et.Near).Server.ReadOnly = proto.Bool(false) },
+			yes: func(s testShard) { s.Status(et.Near).Server.ReadOnly = new(false) },
 			no: func(s testShard) {
-				s.Status(et.Near).Server.ReadOnly = proto.Bool(false)
+				s.Status(et.Near).Server.ReadOnly = new(false)
 				s.Record(et.Near).Type = topov1.TabletType_TABLET_TYPE_RESTORE.Enum()
 			},
 			unknown: func(s testShard) { s.Status(et.Near).Server.ReadOnly = nil },
 			unconfirmed: func(s testShard) {
-				s.Status(et.Near).Server.ReadOnly, s.Status(et.Near).PrimaryTerm = proto.Bool(false), nil
+				s.Status(et.Near).Server.ReadOnly, s.Status(et.Near).PrimaryTerm = new(false), nil
 			},
 		},
 	}
@@ -243,7 +243,7 @@ func degradedPrimaryExamples() []example {
 	partitioned := func(s testShard) {
 		fenced(s)
 		s.ExpireLease()
-		s.Status(et.Primary).Lease.TopologyReachable = proto.Bool(false)
+		s.Status(et.Primary).Lease.TopologyReachable = new(false)
 	}
 	stuck := func(s testShard) {
 		s.Status(et.Primary).Server.StuckCommits, s.Status(et.Primary).SemiSync.Clients = proto.Uint32(20),
@@ -252,7 +252,7 @@ func degradedPrimaryExamples() []example {
 	counted := func(s testShard) {
 		stuck(s)
 		s.Status(et.Primary).SemiSync.Clients, s.Status(et.Primary).SemiSync.WaitingForAck = proto.Uint32(2),
-			proto.Bool(true)
+			new(true)
 	}
 	waits := func(s testShard) { s.Status(et.Primary).Server.CommitBlockedFor = seconds(11) }
 	return []example{
@@ -311,14 +311,14 @@ func degradedPrimaryExamples() []example {
 		{
 			code: analysis.PrimaryAcksLost, tablet: et.Primary, only: "mariadb",
 			yes: all(counted, waits), no: all(counted, waits, func(s testShard) {
-				s.Status(et.Primary).Server.BinlogPos = proto.String(s.GTIDs(1000, 0, 0))
+				s.Status(et.Primary).Server.BinlogPos = new(s.GTIDs(1000, 0, 0))
 			}),
 			unknown: all(counted, waits, func(s testShard) { s.Status(et.Primary).Server.BinlogPos = nil }),
 		},
 		{ // commits that are slow for another reason
 			code: analysis.PrimaryAcksLost, tablet: et.Primary, only: "mariadb",
 			yes: all(counted, waits), no: all(counted, waits, func(s testShard) {
-				s.Status(et.Primary).SemiSync.WaitingForAck = proto.Bool(false)
+				s.Status(et.Primary).SemiSync.WaitingForAck = new(false)
 			}),
 			unknown: all(counted, waits, func(s testShard) { s.Status(et.Primary).SemiSync.WaitingForAck = nil }),
 		},
@@ -331,12 +331,12 @@ func degradedPrimaryExamples() []example {
 }
 
 func misconfiguredPrimaryExamples() []example {
-	readOnly := func(s testShard) { s.Status(et.Primary).Server.ReadOnly = proto.Bool(true) }
-	hasSource := func(s testShard) { s.Status(et.Primary).Replication.Configured = proto.Bool(true) }
+	readOnly := func(s testShard) { s.Status(et.Primary).Server.ReadOnly = new(true) }
+	hasSource := func(s testShard) { s.Status(et.Primary).Replication.Configured = new(true) }
 	actsAsReplica := func(s testShard) { s.Status(et.Primary).OwnType = typeReplica.Enum() }
 	lossy := func(s testShard) { s.Status(et.Primary).SemiSync.TimeoutMs = proto.Uint64(10_000) }
 	noPolicy := func(s testShard) { s.Keyspace.Durability = none.Enum() }
-	missingReceived := func(s testShard) { s.Status(et.Primary).Replication.RequiredPosition = proto.String("0-1-9") }
+	missingReceived := func(s testShard) { s.Status(et.Primary).Replication.RequiredPosition = new("0-1-9") }
 	return []example{
 		{
 			code: analysis.PrimaryReadOnly, tablet: et.Primary,
@@ -384,13 +384,13 @@ func misconfiguredPrimaryExamples() []example {
 
 func replicaExamples() []example {
 	lags := func(s testShard) { s.Status(et.Near).Lag.HeartbeatLag = seconds(90) }
-	unset := func(s testShard) { s.Status(et.Near).Replication.Configured = proto.Bool(false) }
+	unset := func(s testShard) { s.Status(et.Near).Replication.Configured = new(false) }
 	wrongSource := func(s testShard) { s.Status(et.Near).Replication.SourcePort = proto.Uint32(3307) }
-	stopped := func(s testShard) { s.Status(et.Near).Replication.Receiver = proto.String("No") }
+	stopped := func(s testShard) { s.Status(et.Near).Replication.Receiver = new("No") }
 	transient := func(s testShard) { applierStops(s, et.Near, 1205) }
 	const purgedError = "Could not find GTID state requested by slave in any binlog files."
 	purged := func(s testShard) { receiverStops(s, et.Near, 1236, purgedError) }
-	silentAcker := func(s testShard) { s.Status(et.Near).SemiSync.ReplicaActive = proto.Bool(false) }
+	silentAcker := func(s testShard) { s.Status(et.Near).SemiSync.ReplicaActive = new(false) }
 	return []example{
 		{
 			code: analysis.ErrantTransactions, tablet: et.Near,
@@ -431,7 +431,7 @@ func replicaExamples() []example {
 		{
 			code: analysis.ReplicaStopped, tablet: et.Near,
 			yes:         stopped,
-			no:          func(s testShard) { stopped(s); s.Status(et.Near).Replication.KeptStopped = proto.Bool(true) },
+			no:          func(s testShard) { stopped(s); s.Status(et.Near).Replication.KeptStopped = new(true) },
 			unknown:     func(s testShard) { stopped(s); s.Status(et.Near).Replication.KeptStopped = nil },
 			unconfirmed: all(stopped, termNotStarted),
 		},
@@ -468,7 +468,7 @@ func replicaExamples() []example {
 			code: analysis.ReplicaConnectionDenied, tablet: et.Near,
 			yes: func(s testShard) {
 				receiverStops(s, et.Near, 1045, "Access denied")
-				s.Status(et.Near).Replication.Receiver = proto.String("Connecting")
+				s.Status(et.Near).Replication.Receiver = new("Connecting")
 			},
 			no: func(s testShard) { s.Disconnect(et.LostSilent, et.Near) },
 			unknown: func(s testShard) {
@@ -487,16 +487,16 @@ func replicaExamples() []example {
 			code: analysis.ReplicaSemiSyncOff, tablet: et.Near,
 			yes: silentAcker, no: func(s testShard) {
 				silentAcker(s)
-				s.Status(et.Near).Replication.Receiver = proto.String("Connecting")
+				s.Status(et.Near).Replication.Receiver = new("Connecting")
 			},
 			unknown:     func(s testShard) { s.Status(et.Near).SemiSync.ReplicaActive = nil },
 			unconfirmed: all(silentAcker, termNotStarted),
 		},
 		{
 			code: analysis.ReplicaSemiSyncOff, tablet: et.Near,
-			yes: func(s testShard) { s.Status(et.Near).SemiSync.ReplicaEnabled = proto.Bool(false) },
+			yes: func(s testShard) { s.Status(et.Near).SemiSync.ReplicaEnabled = new(false) },
 			no: all(silentAcker, func(s testShard) {
-				s.Status(et.Primary).SemiSync.SourceEnabled = proto.Bool(false)
+				s.Status(et.Primary).SemiSync.SourceEnabled = new(false)
 			}),
 			unknown:     all(silentAcker, func(s testShard) { s.Status(et.Primary).SemiSync.SourceEnabled = nil }),
 			unconfirmed: all(silentAcker, termNotStarted),
@@ -682,5 +682,5 @@ func stalledPrimaryExamples() []example {
 
 func damaged(s testShard) {
 	s.KillServer(et.Near)
-	s.Status(et.Near).Server.DataDamaged = proto.Bool(true)
+	s.Status(et.Near).Server.DataDamaged = new(true)
 }

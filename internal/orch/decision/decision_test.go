@@ -16,7 +16,6 @@ import (
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"pgregory.net/rapid"
 )
@@ -286,8 +285,8 @@ func TestOneAtATime(t *testing.T) {
 // the shard and is retried later.
 func TestVetoDoesNotBlockOtherRepairs(t *testing.T) {
 	n := newNode("mysql")
-	n.shard.Status(et.Near).Server.ReadOnly = proto.Bool(false)
-	n.shard.Status(et.Far).Replication.Configured = proto.Bool(false)
+	n.shard.Status(et.Near).Server.ReadOnly = new(false)
+	n.shard.Status(et.Far).Replication.Configured = new(false)
 	first, _ := n.run(time.Minute)
 	if first == nil || first.Tablet != et.Near {
 		t.Fatalf("%+v", first)
@@ -301,7 +300,7 @@ func TestVetoDoesNotBlockOtherRepairs(t *testing.T) {
 	if b, _ := n.run(time.Second); b == nil || b.Tablet != et.Far {
 		t.Fatalf("the next in order: %+v", b)
 	}
-	n.shard.Status(et.Far).Replication.Configured = proto.Bool(true)
+	n.shard.Status(et.Far).Replication.Configured = new(true)
 	if b, _ := n.run(time.Minute); b == nil || b.Key() != first.Key() ||
 		n.shard.Now.Sub(refused) < decision.RetryDelay {
 		t.Errorf("retry: %+v after %s", b, n.shard.Now.Sub(refused))
@@ -312,7 +311,7 @@ func TestVetoDoesNotBlockOtherRepairs(t *testing.T) {
 // is running.
 func TestCloneDoesNotDelayFailover(t *testing.T) {
 	n := newNode("mysql")
-	n.shard.Status(et.Near).Server.Executed = proto.String(n.shard.GTIDs(10, 2, 1))
+	n.shard.Status(et.Near).Server.Executed = new(n.shard.GTIDs(10, 2, 1))
 	b, _ := n.run(time.Minute)
 	if b == nil || !b.Action.MayClone() {
 		t.Fatalf("%+v", b)
@@ -356,13 +355,13 @@ func TestBlockedReasonReportedOnce(t *testing.T) {
 // TestOrderOfRepairs checks that the most urgent repair runs first and the others wait.
 func TestOrderOfRepairs(t *testing.T) {
 	n := newNode("mysql")
-	n.shard.Status(et.Near).Server.ReadOnly = proto.Bool(false)
-	n.shard.Status(et.Far).Replication.Configured = proto.Bool(false)
+	n.shard.Status(et.Near).Server.ReadOnly = new(false)
+	n.shard.Status(et.Far).Replication.Configured = new(false)
 	b, _ := n.run(time.Minute)
 	if b == nil || b.Code != analysis.ReplicaWritable || b.Tablet != et.Near {
 		t.Fatalf("%+v", b)
 	}
-	n.shard.Status(et.Near).Server.ReadOnly = proto.Bool(true)
+	n.shard.Status(et.Near).Server.ReadOnly = new(true)
 	n.history.Past = fact.Known([]recovery.Attempt{
 		{Cause: b.Code, Tablet: b.Tablet, Term: et.Term, Ended: n.shard.Now.Add(1)},
 	}, n.shard.Now, "topology")
@@ -444,7 +443,7 @@ func TestHidingFactsNeverStartsRecovery(t *testing.T) {
 		func(s *et.Shard) { s.Silence(et.Primary) },
 		func(s *et.Shard) { s.Disconnect(et.LostSilent, et.Near) }, func(s *et.Shard) { s.KillAgent(et.Far) },
 		func(s *et.Shard) { s.Record(et.Near).Type = topov1.TabletType_TABLET_TYPE_DRAINED.Enum() },
-		func(s *et.Shard) { s.Status(et.Far).Server.ReadOnly = proto.Bool(false) },
+		func(s *et.Shard) { s.Status(et.Far).Server.ReadOnly = new(false) },
 		func(s *et.Shard) { s.Overload(et.Primary) },
 	}
 	hidings := []func(*et.Shard, string){

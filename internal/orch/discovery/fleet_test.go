@@ -18,7 +18,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 
 	"go.uber.org/goleak"
-	"google.golang.org/protobuf/proto"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -45,7 +44,7 @@ func TestFleetTracksTablets(t *testing.T) {
 	store := mem.New()
 	defer store.Close()
 	tp := topo.New(store).WithLogger(log)
-	if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}); err != nil {
+	if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: new("shop")}); err != nil {
 		t.Fatal(err)
 	}
 	w := orchtest.New(t, tp, "shop", "0", "zone1-101", "zone1-102")
@@ -97,7 +96,7 @@ func TestKeyspaceRecreated(t *testing.T) {
 		tp := topo.New(store).WithLogger(log)
 		create := func() {
 			t.Helper()
-			if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}); err != nil {
+			if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: new("shop")}); err != nil {
 				t.Fatal(err)
 			}
 			synctest.Wait()
@@ -201,7 +200,7 @@ func (s slowKeyspaces) List(ctx context.Context, prefix string) ([]topo.KV, int6
 func TestListedWaitsForKeyspaces(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		tp := topo.New(slowKeyspaces{mem.New()})
-		if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}); err != nil {
+		if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: new("shop")}); err != nil {
 			t.Fatal(err)
 		}
 		f := discovery.NewFleet(tp, nil, slog.New(slog.DiscardHandler))

@@ -3,6 +3,7 @@ package discovery
 import (
 	"context"
 	"fmt"
+	"maps"
 	"sync"
 	"time"
 
@@ -117,9 +118,7 @@ func (s *Shard) poll(ctx context.Context, timeout time.Duration, include func(al
 		})
 	}
 	wg.Wait()
-	for alias, t := range results {
-		s.Tablets[alias] = t
-	}
+	maps.Copy(s.Tablets, results)
 }
 
 func fetchStatus(

@@ -17,14 +17,14 @@ func TestSignificantChange(t *testing.T) {
 		want   bool
 	}{
 		"the time":           {func(s *tabletv1.FullStatus) { s.TakenAt = timestamppb.Now() }, false},
-		"the position":       {func(s *tabletv1.FullStatus) { s.Server.Executed = proto.String("x:1-200") }, false},
-		"the server is dead": {func(s *tabletv1.FullStatus) { s.Server.Running = proto.Bool(false) }, true},
+		"the position":       {func(s *tabletv1.FullStatus) { s.Server.Executed = new("x:1-200") }, false},
+		"the server is dead": {func(s *tabletv1.FullStatus) { s.Server.Running = new(false) }, true},
 		"it does not answer": {func(s *tabletv1.FullStatus) { s.Server.Responding = nil }, true},
 		"another process":    {func(s *tabletv1.FullStatus) { s.Server.Pid = proto.Uint32(7) }, true},
-		"writable":           {func(s *tabletv1.FullStatus) { s.Server.ReadOnly = proto.Bool(false) }, true},
-		"the receiver": {func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("Connecting") },
+		"writable":           {func(s *tabletv1.FullStatus) { s.Server.ReadOnly = new(false) }, true},
+		"the receiver": {func(s *tabletv1.FullStatus) { s.Replication.Receiver = new("Connecting") },
 			true},
-		"the lease": {func(s *tabletv1.FullStatus) { s.Lease.Held = proto.Bool(true) }, true},
+		"the lease": {func(s *tabletv1.FullStatus) { s.Lease.Held = new(true) }, true},
 	} {
 		before := et.New("mysql").Status(et.Near)
 		now := proto.CloneOf(before)

@@ -17,15 +17,15 @@ var now = time.Unix(1_800_000_000, 0)
 
 func observation(alias string, change func(*tabletv1.FullStatus)) evidence.Observation {
 	st := &tabletv1.FullStatus{
-		Server: &tabletv1.ServerStatus{Responding: proto.Bool(true), ReadOnly: proto.Bool(true)},
+		Server: &tabletv1.ServerStatus{Responding: new(true), ReadOnly: new(true)},
 		Replication: &tabletv1.ReplicationStatus{
-			Configured: proto.Bool(true), Receiver: proto.String("Yes"), Applier: proto.String("Yes"),
+			Configured: new(true), Receiver: new("Yes"), Applier: new("Yes"),
 		},
 		Lag: &tabletv1.LagStatus{SecondsBehind: proto.Uint64(0)},
 	}
 	if alias == "a-1" {
-		st.Server.ReadOnly, st.Replication, st.Lag = proto.Bool(false), &tabletv1.ReplicationStatus{
-			Configured: proto.Bool(false),
+		st.Server.ReadOnly, st.Replication, st.Lag = new(false), &tabletv1.ReplicationStatus{
+			Configured: new(false),
 		}, nil
 		st.Server.StuckCommits = proto.Uint32(0)
 	}
@@ -38,7 +38,7 @@ func observation(alias string, change func(*tabletv1.FullStatus)) evidence.Obser
 	}
 }
 
-var shard = &topov1.Shard{Term: proto.Uint64(3), Primary: proto.String("a-1")}
+var shard = &topov1.Shard{Term: proto.Uint64(3), Primary: new("a-1")}
 
 func TestTabletHealth(t *testing.T) {
 	tests := []struct {
@@ -49,23 +49,23 @@ func TestTabletHealth(t *testing.T) {
 	}{
 		{"healthy primary", "a-1", nil, evidence.OK, ""},
 		{"healthy replica", "a-2", nil, evidence.OK, ""},
-		{"dead", "a-2", func(s *tabletv1.FullStatus) { s.Server.Responding = proto.Bool(false) }, evidence.Down,
+		{"dead", "a-2", func(s *tabletv1.FullStatus) { s.Server.Responding = new(false) }, evidence.Down,
 			"does not respond"},
 		{"not reported", "a-2", func(s *tabletv1.FullStatus) { s.Server.Responding = nil }, evidence.Unknown,
 			"not reported"},
 		{"no server at all", "a-2", func(s *tabletv1.FullStatus) { s.Server = nil }, evidence.Unknown, "not reported"},
-		{"fenced primary", "a-1", func(s *tabletv1.FullStatus) { s.Fenced = proto.Bool(true) },
+		{"fenced primary", "a-1", func(s *tabletv1.FullStatus) { s.Fenced = new(true) },
 			evidence.Down, "fenced"},
-		{"read-only primary", "a-1", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = proto.Bool(true) },
+		{"read-only primary", "a-1", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = new(true) },
 			evidence.Down, "read-only"},
 		{"read-only primary with a reason", "a-1", func(s *tabletv1.FullStatus) {
-			s.Server.ReadOnly, s.Server.LastError = proto.Bool(true), proto.String("no room")
+			s.Server.ReadOnly, s.Server.LastError = new(true), new("no room")
 		}, evidence.Down, "read-only: no room"},
 		{"primary, unknown", "a-1", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = nil }, evidence.Unknown,
 			"not reported"},
-		{"primary has a source", "a-1", func(s *tabletv1.FullStatus) { s.Replication.Configured = proto.Bool(true) },
+		{"primary has a source", "a-1", func(s *tabletv1.FullStatus) { s.Replication.Configured = new(true) },
 			evidence.Degraded, "source"},
-		{"writable replica", "a-2", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = proto.Bool(false) },
+		{"writable replica", "a-2", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = new(false) },
 			evidence.Degraded, "is writable"},
 		{"primary, stuck commits unknown", "a-1", func(s *tabletv1.FullStatus) { s.Server.StuckCommits = nil },
 			evidence.Unknown, "number of commits waiting"},
@@ -78,11 +78,11 @@ func TestTabletHealth(t *testing.T) {
 		{"replica, lag unknown", "a-2", func(s *tabletv1.FullStatus) { s.Lag = nil }, evidence.Unknown,
 			"lag is not reported"},
 		{"stopped replica, no lag", "a-2",
-			func(s *tabletv1.FullStatus) { s.Lag, s.Replication.Applier = nil, proto.String("No") },
+			func(s *tabletv1.FullStatus) { s.Lag, s.Replication.Applier = nil, new("No") },
 			evidence.Degraded, "applier"},
-		{"connecting", "a-2", func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("Connecting") },
+		{"connecting", "a-2", func(s *tabletv1.FullStatus) { s.Replication.Receiver = new("Connecting") },
 			evidence.Degraded, "receiver"},
-		{"applier stopped", "a-2", func(s *tabletv1.FullStatus) { s.Replication.Applier = proto.String("No") },
+		{"applier stopped", "a-2", func(s *tabletv1.FullStatus) { s.Replication.Applier = new("No") },
 			evidence.Degraded, "applier"},
 		{"threads unknown", "a-2", func(s *tabletv1.FullStatus) { s.Replication.Receiver = nil },
 			evidence.Unknown, "threads"},
@@ -94,7 +94,7 @@ func TestTabletHealth(t *testing.T) {
 		{"redo", "a-1", func(s *tabletv1.FullStatus) { s.Redo = &tabletv1.RedoStatus{Undecided: proto.Uint32(2)} },
 			evidence.Degraded, "decision"},
 		{"redo fails", "a-1", func(s *tabletv1.FullStatus) {
-			s.Redo = &tabletv1.RedoStatus{Failing: proto.Uint32(1), LastError: proto.String("no such table")}
+			s.Redo = &tabletv1.RedoStatus{Failing: proto.Uint32(1), LastError: new("no such table")}
 		}, evidence.Degraded, "no such table"},
 	}
 	for _, tt := range tests {
@@ -113,7 +113,7 @@ func TestPromotionWaitReason(t *testing.T) {
 		want   string // suffix of the reason
 	}{
 		{"applying", func(*tabletv1.FullStatus) {}, waiting},
-		{"locked", func(s *tabletv1.FullStatus) { s.Replication.ApplierBlocked = proto.Bool(true) },
+		{"locked", func(s *tabletv1.FullStatus) { s.Replication.ApplierBlocked = new(true) },
 			"a lock of another session"},
 		{"named", func(s *tabletv1.FullStatus) { s.Replication.BlockedBy = new("connection 7") }, "connection 7"},
 		{"delayed", func(s *tabletv1.FullStatus) { s.Replication.Delay = durationpb.New(time.Hour) },
@@ -122,19 +122,19 @@ func TestPromotionWaitReason(t *testing.T) {
 			"fenced: reason"},
 		{"demoted", func(s *tabletv1.FullStatus) { s.OwnType = topov1.TabletType_TABLET_TYPE_SPARE.Enum() },
 			"fenced: reason"},
-		{"still receiving", func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("Yes") },
+		{"still receiving", func(s *tabletv1.FullStatus) { s.Replication.Receiver = new("Yes") },
 			"fenced: reason"},
-		{"the applier has stopped", func(s *tabletv1.FullStatus) { s.Replication.Applier = proto.String("No") },
+		{"the applier has stopped", func(s *tabletv1.FullStatus) { s.Replication.Applier = new("No") },
 			"fenced: reason"},
 		{"applied is not reported", func(s *tabletv1.FullStatus) { s.Replication.Applied = nil }, "fenced: reason"},
 		{"the flavor is not reported", func(s *tabletv1.FullStatus) { s.Server.Flavor = nil }, "fenced: reason"},
 	} {
 		got := evidence.TabletHealth(observation("a-1", func(s *tabletv1.FullStatus) {
-			s.Fenced, s.FenceReason, s.Server.ReadOnly, s.Server.Flavor = proto.Bool(true), proto.String("reason"),
-				proto.Bool(true), proto.String("mariadb")
+			s.Fenced, s.FenceReason, s.Server.ReadOnly, s.Server.Flavor = new(true), new("reason"),
+				new(true), new("mariadb")
 			s.Replication = &tabletv1.ReplicationStatus{
-				Receiver: proto.String("No"), Applier: proto.String("Yes"), Received: proto.String("0-1-9"),
-				Applied: proto.String("0-1-5"),
+				Receiver: new("No"), Applier: new("Yes"), Received: new("0-1-9"),
+				Applied: new("0-1-5"),
 			}
 			tt.change(s)
 		}), shard, now)
@@ -185,7 +185,7 @@ func TestShardHealth(t *testing.T) {
 		{"semi-sync unknown", func(m map[string]evidence.Observation) { m["a-1"].Status.SemiSync = nil }, shard,
 			evidence.Unknown},
 		{"a server without semi-sync", func(m map[string]evidence.Observation) {
-			m["a-1"].Status.SemiSync = &tabletv1.SemiSyncStatus{Available: proto.Bool(false)}
+			m["a-1"].Status.SemiSync = &tabletv1.SemiSyncStatus{Available: new(false)}
 		}, shard, evidence.Degraded},
 	}
 	for _, tt := range tests {

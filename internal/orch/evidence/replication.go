@@ -228,7 +228,7 @@ func missingFromBinlogState(
 // foreignSet formats the part of set that did not originate on the server with the given UUID.
 func foreignSet(set gtid.Set, uuid string) string {
 	var out []string
-	for _, line := range strings.Split(set.String(), ",") {
+	for line := range strings.SplitSeq(set.String(), ",") {
 		if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, strings.ToLower(uuid)) {
 			out = append(out, line)
 		}

@@ -50,8 +50,8 @@ func known(v reflect.Value) (n int) {
 	}
 	switch v.Kind() {
 	case reflect.Struct:
-		for i := range v.NumField() {
-			n += known(v.Field(i))
+		for _, field := range v.Fields() {
+			n += known(field)
 		}
 	case reflect.Slice:
 		for i := range v.Len() {
@@ -62,11 +62,11 @@ func known(v reflect.Value) (n int) {
 }
 
 func build(st *tabletv1.FullStatus, at time.Time) *evidence.Snapshot {
-	rec := &topov1.Tablet{Alias: proto.String("a-1"), Host: proto.String("h"), MysqlPort: proto.Uint32(101)}
+	rec := &topov1.Tablet{Alias: new("a-1"), Host: new("h"), MysqlPort: proto.Uint32(101)}
 	return evidence.Build(evidence.Input{
 		Observer: "c1", Shard: &topov1.Shard{
-			Keyspace: proto.String("shop"), Name: proto.String("0"), Term: proto.Uint64(3),
-			Primary: proto.String("a-1"),
+			Keyspace: new("shop"), Name: new("0"), Term: proto.Uint64(3),
+			Primary: new("a-1"),
 		},
 		Keyspace: &topov1.Keyspace{}, Tablets: []*topov1.Tablet{rec}, RecordsAt: now,
 		Reports: map[string]evidence.Observation{"a-1": {Record: rec, Status: st, ReceivedAt: now}},
@@ -149,7 +149,7 @@ func TestAges(t *testing.T) {
 // TestOwnPause checks that a control node does not mark agents as silent because it was paused
 // itself.
 func TestOwnPause(t *testing.T) {
-	rec := &topov1.Tablet{Alias: proto.String("a-1")}
+	rec := &topov1.Tablet{Alias: new("a-1")}
 	later := now.Add(20 * time.Second)
 	in := evidence.Input{
 		Shard: &topov1.Shard{}, Tablets: []*topov1.Tablet{rec}, RecordsAt: later, Resumed: later,
@@ -174,7 +174,7 @@ func TestOwnPause(t *testing.T) {
 }
 
 func TestBrokenStream(t *testing.T) {
-	rec := &topov1.Tablet{Alias: proto.String("a-1")}
+	rec := &topov1.Tablet{Alias: new("a-1")}
 	for _, refused := range []bool{true, false} {
 		in := evidence.Input{
 			Shard: &topov1.Shard{}, Tablets: []*topov1.Tablet{rec}, RecordsAt: now,
@@ -228,8 +228,8 @@ func TestPeersAreObservers(t *testing.T) {
 		tabletv1.Contact_CONTACT_SILENT: evidence.Silent,
 	} {
 		st := &tabletv1.FullStatus{Peers: &tabletv1.Peers{List: []*tabletv1.Peer{
-			{Alias: proto.String("a-1"), Agent: c.Enum(), AgentSince: durationpb.New(time.Second)},
-			{Alias: proto.String("a-9")}, {Alias: proto.String("a-2")}, {},
+			{Alias: new("a-1"), Agent: c.Enum(), AgentSince: durationpb.New(time.Second)},
+			{Alias: new("a-9")}, {Alias: new("a-2")}, {},
 		}}}
 		w := evidence.Build(evidence.Input{
 			Shard: &topov1.Shard{}, Tablets: []*topov1.Tablet{rec("a-2"), rec("a-1")}, RecordsAt: now,
@@ -251,7 +251,7 @@ func TestPeersAreObservers(t *testing.T) {
 func TestReceiverConnectionState(t *testing.T) {
 	rep := func(change func(*tabletv1.ReplicationStatus)) *tabletv1.ReplicationStatus {
 		r := &tabletv1.ReplicationStatus{
-			Receiver: proto.String("Yes"), LastIoErrno: proto.Uint32(0), LastIoError: proto.String(""),
+			Receiver: new("Yes"), LastIoErrno: proto.Uint32(0), LastIoError: new(""),
 			SilentFor: durationpb.New(0),
 		}
 		change(r)
@@ -277,22 +277,22 @@ func TestReceiverConnectionState(t *testing.T) {
 			r.SilentFor, r.LastHeartbeatAt = nil, ago(9*time.Second)
 		}), fact.Unknown, fact.Unknown, fact.False},
 		{"connecting, no error yet", rep(func(r *tabletv1.ReplicationStatus) {
-			r.Receiver = proto.String("Connecting")
+			r.Receiver = new("Connecting")
 		}), fact.False, fact.True, fact.False},
 		{"connecting, refused", rep(func(r *tabletv1.ReplicationStatus) {
-			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Connecting"), proto.Uint32(2003),
-				proto.String("(111)")
+			r.Receiver, r.LastIoErrno, r.LastIoError = new("Connecting"), proto.Uint32(2003),
+				new("(111)")
 		}), fact.False, fact.True, fact.True},
 		{"connecting, access denied", rep(func(r *tabletv1.ReplicationStatus) {
-			r.Receiver, r.LastIoErrno = proto.String("Connecting"), proto.Uint32(1045)
+			r.Receiver, r.LastIoErrno = new("Connecting"), proto.Uint32(1045)
 		}), fact.False, fact.False, fact.False},
 		{"connecting, error unknown", rep(func(r *tabletv1.ReplicationStatus) {
-			r.Receiver, r.LastIoErrno = proto.String("Connecting"), nil
+			r.Receiver, r.LastIoErrno = new("Connecting"), nil
 		}), fact.False, fact.Unknown, fact.Unknown},
-		{"stopped", rep(func(r *tabletv1.ReplicationStatus) { r.Receiver = proto.String("No") }), fact.False,
+		{"stopped", rep(func(r *tabletv1.ReplicationStatus) { r.Receiver = new("No") }), fact.False,
 			fact.False, fact.False},
 		{"given up", rep(func(r *tabletv1.ReplicationStatus) {
-			r.Receiver, r.LastIoErrno = proto.String("No"), proto.Uint32(2003)
+			r.Receiver, r.LastIoErrno = new("No"), proto.Uint32(2003)
 		}), fact.False, fact.True, fact.False},
 		{"not reported", nil, fact.Unknown, fact.Unknown, fact.Unknown},
 	}

@@ -117,13 +117,13 @@ func request() run.Request {
 		ID: "shop.emergency-reparent-1", Kind: "emergency_reparent", Title: "replace the primary of shop/-80",
 		By: "control-1",
 		Spec: &orchv1.RecoverySpec{
-			Keyspace: proto.String("shop"), Shard: proto.String("-80"), Term: proto.Uint64(7),
-			Cause: proto.String("primary_server_dead"), Tablet: proto.String("zone1-101"),
+			Keyspace: new("shop"), Shard: new("-80"), Term: proto.Uint64(7),
+			Cause: new("primary_server_dead"), Tablet: new("zone1-101"),
 		},
 		Evidence: &workflowv1.Evidence{
-			Decision: proto.String("all recovery preconditions are met"), Unknown: []string{"lease: never reported"},
+			Decision: new("all recovery preconditions are met"), Unknown: []string{"lease: never reported"},
 			Observations: []*workflowv1.Observation{
-				{Fact: proto.String("server.running"), Value: proto.String("false"), Source: proto.String("zone1-101")},
+				{Fact: new("server.running"), Value: new("false"), Source: new("zone1-101")},
 			},
 		},
 	}
@@ -142,11 +142,11 @@ func TestCommandGetsTheEvent(t *testing.T) {
 	}
 	began := time.Date(2026, 11, 21, 15, 0, 0, 0, time.UTC)
 	w := &workflowv1.Workflow{
-		Id: proto.String("shop.emergency-reparent-1"), Kind: proto.String("emergency_reparent"),
+		Id: new("shop.emergency-reparent-1"), Kind: new("emergency_reparent"),
 		State: workflowv1.State_STATE_FAILED.Enum(), Spec: spec,
 		CreatedAt: timestamppb.New(began), UpdatedAt: timestamppb.New(began.Add(1500 * time.Millisecond)),
-		CreatedBy: proto.String("control-1"),
-		Operation: &workflowv1.Operation{Error: proto.String("no replica can be reached")},
+		CreatedBy: new("control-1"),
+		Operation: &workflowv1.Operation{Error: new("no replica can be reached")},
 		Evidence:  request().Evidence,
 	}
 	h.NotifyOutcome(t.Context(), w)
@@ -357,7 +357,7 @@ func TestWebhook(t *testing.T) {
 	r, url := serve(t, http.StatusBadGateway)
 	h := start(t, fmt.Sprintf("hooks: [{name: chat, on: [detected], url: %s/events, secret_file: %s}]", url, keyFile))
 	h.Fire(t.Context(), Event{
-		Moment: Detected, Keyspace: "shop", Shard: "-80", Finding: "primary_server_dead", WillRun: proto.Bool(true),
+		Moment: Detected, Keyspace: "shop", Shard: "-80", Finding: "primary_server_dead", WillRun: new(true),
 	})
 	eventually(t, "the second attempt succeeds", func() bool { return h.count(t, "chat", Detected, "ok") == 1 })
 	if len(r.got) != 2 {

@@ -81,8 +81,8 @@ func (s *Server) SaveErrant(
 				s.saved = append(s.saved, errant)
 			}
 			resp.File = &tabletv1.ErrantFile{
-				Name: proto.String("file"), Path: proto.String("/file"), Gtids: &errant, Transactions: proto.Uint64(1),
-				Tables: []*tabletv1.ErrantTable{{Name: proto.String("shop.t"), Inserted: proto.Uint64(1)}},
+				Name: new("file"), Path: new("/file"), Gtids: &errant, Transactions: proto.Uint64(1),
+				Tables: []*tabletv1.ErrantTable{{Name: new("shop.t"), Inserted: proto.Uint64(1)}},
 			}
 		}
 		return nil
@@ -105,7 +105,7 @@ func (s *Server) Clone(
 		s.cloneData = maps.Clone(donor.applied)
 		if !donor.alive {
 			s.clone.Phase, s.clone.Error = tabletv1.ClonePhase_CLONE_PHASE_FAILED.Enum(),
-				proto.String("the donor is dead")
+				new("the donor is dead")
 		}
 		return nil
 	})

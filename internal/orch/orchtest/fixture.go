@@ -38,10 +38,10 @@ func NewUninitialized(t *testing.T, store topo.Store, aliases ...string) *Fixtur
 	s := &Fixture{
 		Topo: topo.New(store).WithLogger(slog.New(slog.NewTextHandler(io.Discard, nil))), Agents: agents,
 	}
-	s.must(t, s.Topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}))
+	s.must(t, s.Topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: new("shop")}))
 	s.must(t,
 		s.Topo.CreateShard(t.Context(), &topov1.Shard{
-			Keyspace: proto.String("shop"), Name: proto.String("0"), Serving: proto.Bool(true),
+			Keyspace: new("shop"), Name: new("0"), Serving: new(true),
 		}))
 	s.Model = newModel(t, s.Topo, "shop", "0", aliases, agents.listen)
 	return s

@@ -125,9 +125,9 @@ func newModel(
 		t.Cleanup(func() { s.Close(); serving.Wait() })
 		s.Record = &topov1.Tablet{
 			Alias: &alias, Cell: &cell, Uid: &uid, Keyspace: &keyspace, Shard: &shard,
-			Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: proto.String("127.0.0.1"),
-			MysqlPort: proto.Uint32(10_000 + uid), AgentPort: proto.Uint32(uint32(agentPort)),
-			Flavor:       proto.String("mysql"),
+			Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: new("127.0.0.1"),
+			MysqlPort: new(10_000 + uid), AgentPort: new(uint32(agentPort)),
+			Flavor:       new("mysql"),
 			RegisteredAt: timestamppb.Now(),
 		}
 		w.mu.Lock()
@@ -406,33 +406,33 @@ func (s *Server) act(term uint64, fn func() error) error {
 
 func (s *Server) status() *tabletv1.FullStatus {
 	st := &tabletv1.FullStatus{
-		Alias: s.Record.Alias, Term: proto.Uint64(s.term), TakenAt: timestamppb.Now(),
+		Alias: s.Record.Alias, Term: new(s.term), TakenAt: timestamppb.Now(),
 		AgentVersion: proto.String(version.Version),
-		Fenced:       proto.Bool(s.fenced), Server: &tabletv1.ServerStatus{
-			Responding: proto.Bool(s.alive), Running: proto.Bool(s.alive),
+		Fenced:       new(s.fenced), Server: &tabletv1.ServerStatus{
+			Responding: new(s.alive), Running: new(s.alive),
 		},
 	}
 	s.reportClone(st)
 	if !s.alive {
 		return st
 	}
-	st.Server.Flavor, st.Server.ReadOnly, st.Server.ServerUuid = proto.String("mysql"), proto.Bool(s.readOnly),
-		proto.String(s.uuid())
+	st.Server.Flavor, st.Server.ReadOnly, st.Server.ServerUuid = new("mysql"), new(s.readOnly),
+		new(s.uuid())
 	if !s.readOnly {
 		st.Server.CommitBlockedFor = durationpb.New(0)
 	}
-	st.Server.Version, st.Server.Executed = proto.String("9.7.4"), proto.String(formatGTIDSet(s.committed()))
+	st.Server.Version, st.Server.Executed = new("9.7.4"), new(formatGTIDSet(s.committed()))
 	st.Server.StuckCommits = proto.Uint32(0)
-	st.Replication = &tabletv1.ReplicationStatus{Configured: proto.Bool(s.source != "")}
+	st.Replication = &tabletv1.ReplicationStatus{Configured: new(s.source != "")}
 	if source := s.model.servers[s.source]; source != nil {
 		if s.receiver {
 			st.Lag = &tabletv1.LagStatus{SecondsBehind: proto.Uint64(0), HeartbeatLag: durationpb.New(0)}
 		}
 		yes := map[bool]string{true: "Yes", false: "No"}
-		st.Replication.Receiver, st.Replication.Applier = proto.String(yes[s.receiver]), proto.String("Yes")
+		st.Replication.Receiver, st.Replication.Applier = new(yes[s.receiver]), new("Yes")
 		st.Replication.SourceHost, st.Replication.SourcePort = source.Record.Host, source.Record.MysqlPort
-		st.Replication.Received, st.Replication.Applied = proto.String(formatGTIDSet(s.received)),
-			proto.String(formatGTIDSet(s.applied))
+		st.Replication.Received, st.Replication.Applied = new(formatGTIDSet(s.received)),
+			new(formatGTIDSet(s.applied))
 	}
 	s.reportSettings(st)
 	return st
@@ -500,7 +500,7 @@ func (s *Server) Demote(
 	s.model.mu.Unlock()
 	err := s.act(req.Msg.GetTerm(), func() error {
 		s.readOnly, s.fenced, s.isPrimary = true, true, false
-		resp.Position, resp.IdleSessions = proto.String(formatGTIDSet(s.applied)), &topov1.IdleSessions{
+		resp.Position, resp.IdleSessions = new(formatGTIDSet(s.applied)), &topov1.IdleSessions{
 			Ids: s.IdleSessions,
 		}
 		return nil
@@ -538,7 +538,7 @@ func (s *Server) StopReceiver(
 	resp := &tabletv1.StopReceiverResponse{}
 	err := s.act(req.Msg.GetTerm(), func() error {
 		s.receiver = false
-		resp.Received, resp.Applied = proto.String(formatGTIDSet(s.received)), proto.String(formatGTIDSet(s.applied))
+		resp.Received, resp.Applied = new(formatGTIDSet(s.received)), new(formatGTIDSet(s.applied))
 		resp.ConfirmedFor = durationpb.New(s.grantLeft)
 		return nil
 	})
@@ -575,7 +575,7 @@ func (s *Server) WaitPosition(
 		for uuid, n := range want {
 			reached = reached && have[uuid] >= n
 		}
-		resp.Reached, resp.Position = &reached, proto.String(formatGTIDSet(s.applied))
+		resp.Reached, resp.Position = &reached, new(formatGTIDSet(s.applied))
 		return nil
 	})
 	return connect.NewResponse(resp), err
@@ -664,7 +664,7 @@ func parseCounts(text string) (map[string]uint64, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, line := range strings.Split(parsed.String(), ",") {
+	for line := range strings.SplitSeq(parsed.String(), ",") {
 		uuid, rng, _ := strings.Cut(strings.TrimSpace(line), ":")
 		_, last, found := strings.Cut(rng, "-")
 		if !found {

@@ -79,17 +79,17 @@ func (s *Server) reportSettings(st *tabletv1.FullStatus) {
 	if s.isPrimary {
 		own = topov1.TabletType_TABLET_TYPE_PRIMARY
 	}
-	st.OwnType, st.PrimaryTerm = &own, proto.Uint64(s.primaryTerm)
+	st.OwnType, st.PrimaryTerm = &own, new(s.primaryTerm)
 	if s.storedTerm == s.term && s.storedPrimary != "" {
-		st.TermPrimary = proto.String(s.storedPrimary)
+		st.TermPrimary = new(s.storedPrimary)
 	}
 	if s.recordPrimary != "" {
-		st.PrimaryAlias = proto.String(s.recordPrimary)
+		st.PrimaryAlias = new(s.recordPrimary)
 	}
 	st.Fitness = &tabletv1.FitnessStatus{AcksWithheld: new(false)}
 	r := st.Replication
-	r.LastIoErrno, r.LastIoError, r.LastSqlErrno, r.KeptStopped = proto.Uint32(0), proto.String(""), proto.Uint32(0),
-		proto.Bool(s.keptStopped)
+	r.LastIoErrno, r.LastIoError, r.LastSqlErrno, r.KeptStopped = proto.Uint32(0), new(""), proto.Uint32(0),
+		new(s.keptStopped)
 	source := s.model.servers[s.source]
 	var clients uint32
 	for _, other := range s.model.servers {
@@ -100,10 +100,10 @@ func (s *Server) reportSettings(st *tabletv1.FullStatus) {
 	}
 	sourceWaits := source != nil && source.semiSyncSource
 	st.SemiSync = &tabletv1.SemiSyncStatus{
-		Available: proto.Bool(true), SourceEnabled: proto.Bool(s.semiSyncSource), WaitPoint: proto.String("AFTER_SYNC"),
+		Available: new(true), SourceEnabled: new(s.semiSyncSource), WaitPoint: new("AFTER_SYNC"),
 		TimeoutMs: proto.Uint64(1 << 62),
-		Clients:   &clients, WaitNoReplica: proto.Bool(true), ReplicaEnabled: proto.Bool(s.semiSyncReplica),
-		ReplicaActive: proto.Bool(s.semiSyncReplica && s.receiver && sourceWaits),
+		Clients:   &clients, WaitNoReplica: new(true), ReplicaEnabled: new(s.semiSyncReplica),
+		ReplicaActive: new(s.semiSyncReplica && s.receiver && sourceWaits),
 	}
 }
 
@@ -120,7 +120,7 @@ func (s *Server) SetSemiSync(
 		if req.Msg.Replica != nil {
 			s.semiSyncReplica = req.Msg.GetReplica()
 		}
-		resp.Changed = proto.Bool(s.settings != before)
+		resp.Changed = new(s.settings != before)
 		return nil
 	})
 	return connect.NewResponse(resp), err
@@ -137,8 +137,8 @@ func (s *Server) FenceServer(
 		if other == nil || !other.alive {
 			return connect.NewError(connect.CodeUnavailable, fmt.Errorf("no server listens there"))
 		}
-		resp.WasWritable = proto.Bool(!other.readOnly)
-		resp.ReadOnly = proto.Bool(!other.blocked)
+		resp.WasWritable = new(!other.readOnly)
+		resp.ReadOnly = new(!other.blocked)
 		if other.blocked {
 			return nil
 		}

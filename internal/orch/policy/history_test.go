@@ -32,9 +32,9 @@ func ended(t *testing.T, kind string, state workflowv1.State, seconds int, spec 
 		t.Fatal(err)
 	}
 	return &workflowv1.Workflow{
-		Id: proto.String("shop.x"), Kind: &kind, State: &state, Spec: packed,
+		Id: new("shop.x"), Kind: &kind, State: &state, Spec: packed,
 		CreatedAt: timestamppb.New(at(seconds - 1)), UpdatedAt: timestamppb.New(at(seconds)),
-		Evidence: &workflowv1.Evidence{Decision: proto.String("it was so")},
+		Evidence: &workflowv1.Evidence{Decision: new("it was so")},
 	}
 }
 
@@ -49,8 +49,8 @@ func inOrder(list ...*workflowv1.Workflow) []topo.Finished {
 
 func spec(shard, cause string) *orchv1.RecoverySpec {
 	return &orchv1.RecoverySpec{
-		Keyspace: proto.String("shop"), Shard: &shard, Term: proto.Uint64(7), Cause: &cause,
-		Tablet: proto.String("a-1"), Statements: []string{"a-2 answers"},
+		Keyspace: new("shop"), Shard: &shard, Term: proto.Uint64(7), Cause: &cause,
+		Tablet: new("a-1"), Statements: []string{"a-2 answers"},
 	}
 }
 
@@ -89,8 +89,8 @@ func TestHistory(t *testing.T) {
 		t.Errorf("a repair reservations %v", got)
 	}
 	rec := &orchv1.Policy{Acknowledgements: []*orchv1.Acknowledgement{
-		{Keyspace: proto.String("shop"), Shard: proto.String("0"), Revision: proto.Int64(1)},
-		{Keyspace: proto.String("shop"), Shard: proto.String("-80"), Revision: proto.Int64(99)},
+		{Keyspace: new("shop"), Shard: new("0"), Revision: proto.Int64(1)},
+		{Keyspace: new("shop"), Shard: new("-80"), Revision: proto.Int64(99)},
 	}}
 	past := func(code, action string, seconds int, o recovery.Outcome, acknowledged bool) recovery.Attempt {
 		return recovery.Attempt{
@@ -121,7 +121,7 @@ func TestTimeoutWithoutStepErrorIsNotFailure(t *testing.T) {
 	for text, want := range map[string]recovery.Outcome{"": recovery.Cancelled, "no response": recovery.Failed} {
 		w := ended(t, "emergency_reparent", workflowv1.State_STATE_FAILED, 10, spec("0", "primary_host_dead"))
 		w.Operation = &workflowv1.Operation{
-			Steps: []*workflowv1.Step{{Name: proto.String("precheck")}, {Name: proto.String("revoke")}},
+			Steps: []*workflowv1.Step{{Name: new("precheck")}, {Name: new("revoke")}},
 		}
 		if text != "" {
 			w.Operation.Steps[1].LastError = &text
@@ -159,9 +159,9 @@ func TestUnresponsiveReplicasRecorded(t *testing.T) {
 // time.
 func TestVetoed(t *testing.T) {
 	refused := ended(t, "set_type", workflowv1.State_STATE_DECLINED, 10, spec("0", "type_mismatch"))
-	refused.Id = proto.String(policy.DeclinedID("shop", "0", analysis.SetType, "type_mismatch@a-1", recovery.ByHook))
+	refused.Id = new(policy.DeclinedID("shop", "0", analysis.SetType, "type_mismatch@a-1", recovery.ByHook))
 	other := ended(t, "set_type", workflowv1.State_STATE_DECLINED, 20, spec("0", "replica_stopped"))
-	other.Id = proto.String(policy.DeclinedID("shop", "0", analysis.SetType, "replica_stopped@a-1", recovery.ByMode))
+	other.Id = new(policy.DeclinedID("shop", "0", analysis.SetType, "replica_stopped@a-1", recovery.ByMode))
 	b := policy.ReadHistory(&topo.WorkflowsView{Finished: inOrder(refused, other)}, nil, at(70))
 	if got := b.Vetoed("shop", "0"); !reflect.DeepEqual(got, map[string]time.Time{"type_mismatch@a-1": at(70)}) {
 		t.Errorf("refused by hooks: %v", got)
@@ -235,12 +235,12 @@ func TestShardReservation(t *testing.T) {
 func TestFromRecord(t *testing.T) {
 	got := policy.FromRecord(&orchv1.Policy{
 		Modes: []*orchv1.Mode{
-			{Observe: proto.Bool(true), By: proto.String("ann")},
-			{Scope: &orchv1.Scope{Keyspace: proto.String("shop"), Shard: proto.String("0")}},
+			{Observe: new(true), By: new("ann")},
+			{Scope: &orchv1.Scope{Keyspace: new("shop"), Shard: new("0")}},
 		},
 		Windows: []*orchv1.Window{{
-			Scope: &orchv1.Scope{Keyspace: proto.String("shop")}, Freeze: proto.Bool(true), Owner: proto.String("bob"),
-			Reason: proto.String("move"),
+			Scope: &orchv1.Scope{Keyspace: new("shop")}, Freeze: new(true), Owner: new("bob"),
+			Reason: new("move"),
 			From:   timestamppb.New(at(1)), Until: timestamppb.New(at(2)),
 		}},
 	})

@@ -64,7 +64,7 @@ func TestModes(t *testing.T) {
 		}
 		return strings.Join(out, ", ")
 	}
-	yes, no := proto.Bool(true), proto.Bool(false)
+	yes, no := new(true), new(false)
 	for _, tt := range []struct {
 		scope   *orchv1.Scope
 		observe *bool
@@ -92,7 +92,7 @@ func TestModes(t *testing.T) {
 
 func window(id string, length time.Duration) *orchv1.Window {
 	return &orchv1.Window{
-		Id: &id, Owner: proto.String("ann"), Reason: proto.String("new disks"), Until: timestamppb.New(now.Add(length)),
+		Id: &id, Owner: new("ann"), Reason: new("new disks"), Until: timestamppb.New(now.Add(length)),
 	}
 }
 
@@ -112,8 +112,8 @@ func TestWindows(t *testing.T) {
 		{"too long", window("m2", policy.MaxWindow+time.Hour), "limit of 720h0m0s"},
 		{"already ended", window("m2", -time.Second), "in the future"},
 		{"without an end", with(func(w *orchv1.Window) { w.Until = nil }), "in the future"},
-		{"without a reason", with(func(w *orchv1.Window) { w.Reason = proto.String("  ") }), "needs a reason"},
-		{"reason too long", with(func(w *orchv1.Window) { w.Reason = proto.String(strings.Repeat("x", 257)) }),
+		{"without a reason", with(func(w *orchv1.Window) { w.Reason = new("  ") }), "needs a reason"},
+		{"reason too long", with(func(w *orchv1.Window) { w.Reason = new(strings.Repeat("x", 257)) }),
 			"up to 256 bytes"},
 		{"without an owner", with(func(w *orchv1.Window) { w.Owner = nil }), "owner"},
 		{"an id in use", window("m1", time.Hour), "in use"},
@@ -143,11 +143,11 @@ func TestCloseAndPrune(t *testing.T) {
 		},
 		Acknowledgements: []*orchv1.Acknowledgement{
 			{
-				Keyspace: proto.String("shop"), Shard: proto.String("0"),
+				Keyspace: new("shop"), Shard: new("0"),
 				At: timestamppb.New(now.Add(-31 * 24 * time.Hour)),
 			},
 			{
-				Keyspace: proto.String("shop"), Shard: proto.String("-80"),
+				Keyspace: new("shop"), Shard: new("-80"),
 				At: timestamppb.New(now.Add(-29 * 24 * time.Hour)),
 			},
 		},

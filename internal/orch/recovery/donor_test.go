@@ -26,7 +26,7 @@ func cloneShard(flavor string) recovery.Shard {
 	} {
 		t := s.Tablets[two]
 		t.Record, t.Status = proto.CloneOf(t.Record), proto.CloneOf(t.Status)
-		t.Record.Alias, t.Record.Cell, t.Record.Type = &alias, proto.String(alias[:5]), typ.Enum()
+		t.Record.Alias, t.Record.Cell, t.Record.Type = &alias, new(alias[:5]), typ.Enum()
 		s.Tablets[alias] = t
 	}
 	return s
@@ -47,16 +47,16 @@ func TestChooseDonor(t *testing.T) {
 		{name: "itself", requested: one, code: errcode.RefusedByState},
 		{name: "unknown tablet", requested: "zone1-999", code: errcode.RefusedByState},
 		{name: "local replica is preferred to a remote spare", change: func(s recovery.Shard) {
-			s.Tablets[spare].Record.Cell = proto.String("zone2")
-			s.Tablets[two].Record.Cell = proto.String("zone1")
+			s.Tablets[spare].Record.Cell = new("zone2")
+			s.Tablets[two].Record.Cell = new("zone1")
 		}, want: two},
 		{name: "only the primary", change: func(s recovery.Shard) {
 			for _, alias := range []string{two, far, spare} {
-				s.Tablets[alias].Status.Replication.Receiver = proto.String("No")
+				s.Tablets[alias].Status.Replication.Receiver = new("No")
 			}
 		}, want: old},
 		{name: "errant transactions", requested: two, change: func(s recovery.Shard) {
-			s.Tablets[two].Status.Server.Executed = proto.String(uOld + ":1-8," + uOne + ":1")
+			s.Tablets[two].Status.Server.Executed = new(uOld + ":1-8," + uOne + ":1")
 		}, code: errcode.RefusedByState},
 		{name: "wrong source", requested: two, change: func(s recovery.Shard) {
 			s.Tablets[two].Status.Replication.SourcePort = proto.Uint32(999)
@@ -65,7 +65,7 @@ func TestChooseDonor(t *testing.T) {
 			s.Tablets[two].Record.Type = topov1.TabletType_TABLET_TYPE_RESTORE.Enum()
 		}, code: errcode.RefusedByState},
 		{name: "different release series", requested: two, change: func(s recovery.Shard) {
-			s.Tablets[two].Status.Server.Version = proto.String("8.0.40")
+			s.Tablets[two].Status.Server.Version = new("8.0.40")
 		}, code: errcode.RefusedByState},
 		{
 			name: "position not reported", requested: two, change: func(s recovery.Shard) {
@@ -106,7 +106,7 @@ func TestCheckDiscardData(t *testing.T) {
 	// down takes the recipient out of service at the primary's position pos.
 	down := func(s recovery.Shard, pos string) {
 		t := s.Tablets[one]
-		t.Status.Server = &tabletv1.ServerStatus{Running: proto.Bool(false), Responding: proto.Bool(false)}
+		t.Status.Server = &tabletv1.ServerStatus{Running: new(false), Responding: new(false)}
 		t.Status.Replication = nil
 		t.Record.Restore = &topov1.Restore{PreviousType: t.Record.Type, Term: s.Record.Term, Position: &pos}
 		t.Record.Type = topov1.TabletType_TABLET_TYPE_RESTORE.Enum()
@@ -149,7 +149,7 @@ func TestCheckDiscardData(t *testing.T) {
 		}, want: errcode.EvidenceMissing},
 		{
 			name: "the primary is fenced", flavor: "mysql", change: func(s recovery.Shard) {
-				s.Tablets[old].Status.Fenced = proto.Bool(true)
+				s.Tablets[old].Status.Fenced = new(true)
 			}, want: errcode.RefusedByState,
 		},
 		{name: "the primary is silent", flavor: "mysql", change: func(s recovery.Shard) {
@@ -160,11 +160,11 @@ func TestCheckDiscardData(t *testing.T) {
 		}},
 		{name: "it is down, and only the primary may have its ACKs", flavor: "mysql", change: func(s recovery.Shard) {
 			down(s, uOld+":1-9")
-			s.Tablets[old].Status.Server.Executed = proto.String(uOld + ":1-9")
+			s.Tablets[old].Status.Server.Executed = new(uOld + ":1-9")
 		}, want: errcode.EvidenceMissing},
 		{name: "it is down, and the primary is fenced", flavor: "mysql", change: func(s recovery.Shard) {
 			down(s, uOld+":1-5")
-			s.Tablets[old].Status.Fenced = proto.Bool(true)
+			s.Tablets[old].Status.Fenced = new(true)
 		}, want: errcode.RefusedByState},
 		{name: "the recipient has no status", flavor: "mysql", change: func(s recovery.Shard) {
 			s.Tablets[one] = recovery.Tablet{Record: s.Tablets[one].Record}

@@ -425,7 +425,7 @@ func minus(p, q gtid.Position) (gtid.Position, error) {
 
 func ownOfSet(set gtid.Set, uuid string) string {
 	var own []string
-	for _, line := range strings.Split(set.String(), ",") {
+	for line := range strings.SplitSeq(set.String(), ",") {
 		line = strings.TrimSpace(line)
 		if strings.HasPrefix(strings.ToLower(line), strings.ToLower(uuid)) {
 			own = append(own, line)

@@ -170,7 +170,7 @@ func TestPrimaryStillApplyingRelayLog(t *testing.T) {
 			tablet.Status.PrimaryTerm = proto.Uint64(6)
 		}
 		s.Tablets[old].Status.Replication = &tabletv1.ReplicationStatus{
-			Configured: proto.Bool(true), Received: &all, Applied: &applied,
+			Configured: new(true), Received: &all, Applied: &applied,
 		}
 		ev := recovery.Evidence{
 			Demoted: &applied, Stopped: map[string]recovery.ReportedPosition{
@@ -313,20 +313,20 @@ func TestStalledApplierLosesTie(t *testing.T) {
 		want     string
 	}{
 		{"the applier stopped with an error", all, all, func(s *tabletv1.FullStatus) {
-			s.Replication.Applier, s.Replication.LastSqlErrno = proto.String("No"), proto.Uint32(1146)
+			s.Replication.Applier, s.Replication.LastSqlErrno = new("No"), proto.Uint32(1146)
 		}, two},
 		{"the applier was stopped manually", all, all, func(s *tabletv1.FullStatus) {
-			s.Replication.Applier, s.Replication.LastSqlErrno = proto.String("No"), proto.Uint32(0)
+			s.Replication.Applier, s.Replication.LastSqlErrno = new("No"), proto.Uint32(0)
 		}, one},
 		{"the applier stopped for an unreported reason", all, all,
-			func(s *tabletv1.FullStatus) { s.Replication.Applier = proto.String("No") }, one},
+			func(s *tabletv1.FullStatus) { s.Replication.Applier = new("No") }, one},
 		{"far behind", all, all, func(s *tabletv1.FullStatus) {
 			s.Lag = &tabletv1.LagStatus{HeartbeatLag: durationpb.New(time.Minute)}
 		}, two},
 		{"configured delay", all, all, func(s *tabletv1.FullStatus) { s.Replication.Delay = durationpb.New(time.Hour) },
 			two},
 		{"a backup has locked it", all, all,
-			func(s *tabletv1.FullStatus) { s.Replication.ApplierBlocked = proto.Bool(true) }, two},
+			func(s *tabletv1.FullStatus) { s.Replication.ApplierBlocked = new(true) }, two},
 		{"zero delay", all, all, func(s *tabletv1.FullStatus) { s.Replication.Delay = durationpb.New(0) }, one},
 		{"a little behind", all, all, func(s *tabletv1.FullStatus) {
 			s.Lag = &tabletv1.LagStatus{HeartbeatLag: durationpb.New(time.Second)}

@@ -6,8 +6,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // TestMaskedErrant covers a MariaDB replica that wrote a transaction and continued to replicate. It
@@ -61,7 +59,7 @@ func TestMaskedErrant(t *testing.T) {
 				s.Tablets[alias].Status.PrimaryTerm = &tt.term
 				s.Tablets[alias].Status.Server.BinlogState = nil
 				if state != "" {
-					s.Tablets[alias].Status.Server.BinlogState = proto.String(state)
+					s.Tablets[alias].Status.Server.BinlogState = new(state)
 				}
 			}
 			plan, err := recovery.PlanEmergency(s, recovery.Evidence{

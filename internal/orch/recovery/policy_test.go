@@ -197,7 +197,7 @@ func TestIndependentFailureSkipsCooldown(t *testing.T) {
 		{"a replica has not joined", analysis.PrimaryServerDead, recovery.Done, et.Term - 1,
 			func(s *et.Shard) { s.Status(et.Far).PrimaryTerm = proto.Uint64(et.Term - 1) }, false},
 		{"a replica is down", analysis.PrimaryServerDead, recovery.Done, et.Term - 1,
-			func(s *et.Shard) { s.Status(et.Far).Server.Responding = proto.Bool(false) }, false},
+			func(s *et.Shard) { s.Status(et.Far).Server.Responding = new(false) }, false},
 		{"a replica does not report its term", analysis.PrimaryServerDead, recovery.Done, et.Term - 1,
 			func(s *et.Shard) { s.Status(et.Near).PrimaryTerm = nil }, false},
 	} {
@@ -225,12 +225,12 @@ func TestRetryWhenReplicaReturns(t *testing.T) {
 		responds *bool
 		want     recovery.BlockReason
 	}{
-		{"replica responds again", 1, 20 * time.Second, proto.Bool(true), recovery.NotBlocked},
-		{"within the cooldown", 1, time.Second, proto.Bool(true), recovery.ByCooldown},
-		{"replica still down", 1, 20 * time.Second, proto.Bool(false), recovery.ByFailure},
+		{"replica responds again", 1, 20 * time.Second, new(true), recovery.NotBlocked},
+		{"within the cooldown", 1, time.Second, new(true), recovery.ByCooldown},
+		{"replica still down", 1, 20 * time.Second, new(false), recovery.ByFailure},
 		{"replica state unknown", 1, 20 * time.Second, nil, recovery.ByFailure},
-		{"for the fourth time", 4, time.Minute, proto.Bool(true), recovery.NotBlocked},
-		{"too many failures", 5, time.Minute, proto.Bool(true), recovery.ByFailure},
+		{"for the fourth time", 4, time.Minute, new(true), recovery.NotBlocked},
+		{"too many failures", 5, time.Minute, new(true), recovery.ByFailure},
 	} {
 		s := et.New("mysql")
 		f := analysis.Finding{
@@ -305,7 +305,7 @@ func TestFewerFactsMakeNoNewEvidence(t *testing.T) {
 	})
 	s := et.New("mysql")
 	before := recovery.Statements(s.Build())
-	s.Status(et.Near).Server.Responding = proto.Bool(false)
+	s.Status(et.Near).Server.Responding = new(false)
 	if len(recovery.Statements(s.Build())) >= len(before) {
 		t.Error("statements do not depend on what is known")
 	}

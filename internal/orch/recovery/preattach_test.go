@@ -25,18 +25,18 @@ func TestChoosePreattach(t *testing.T) {
 			s.Keyspace.Durability = topov1.Durability_DURABILITY_NONE.Enum()
 		}, ""},
 		"next primary sends no ACKs": {func(s recovery.Shard) {
-			s.Tablets[one].Status.SemiSync.ReplicaActive = proto.Bool(false)
+			s.Tablets[one].Status.SemiSync.ReplicaActive = new(false)
 		}, ""},
 		"next primary's semi-sync unknown": {func(s recovery.Shard) { s.Tablets[one].Status.SemiSync = nil }, ""},
 		"the next primary receives nothing": {func(s recovery.Shard) {
-			s.Tablets[one].Status.Replication.Receiver = proto.String("Connecting")
+			s.Tablets[one].Status.Replication.Receiver = new("Connecting")
 		}, ""},
 		"the replica may not acknowledge": {func(s recovery.Shard) {
 			s.Tablets[two].Record.Type = topov1.TabletType_TABLET_TYPE_RDONLY.Enum()
 		}, ""},
 		"its agent does not answer": {func(s recovery.Shard) { silence(s, two) }, ""},
 		"its applier is stopped": {func(s recovery.Shard) {
-			s.Tablets[two].Status.Replication.Applier = proto.String("No")
+			s.Tablets[two].Status.Replication.Applier = new("No")
 		}, ""},
 		"delayed replica": {func(s recovery.Shard) {
 			s.Tablets[two].Status.Replication.Delay = durationpb.New(time.Second)
@@ -58,7 +58,7 @@ func TestChoosePreattach(t *testing.T) {
 			s := testShard("mysql", map[string]string{old: uOld + ":1-9", one: uOld + ":1-9", two: uOld + ":1-9"})
 			s.Keyspace.Durability = topov1.Durability_DURABILITY_SEMI_SYNC.Enum()
 			for _, alias := range []string{one, two} {
-				s.Tablets[alias].Status.SemiSync = &tabletv1.SemiSyncStatus{ReplicaActive: proto.Bool(true)}
+				s.Tablets[alias].Status.SemiSync = &tabletv1.SemiSyncStatus{ReplicaActive: new(true)}
 				lag(s, alias, 0)
 			}
 			c.change(s)
@@ -83,7 +83,7 @@ func lag(s recovery.Shard, alias string, by time.Duration) {
 func addReplica(s recovery.Shard, alias string, port uint32) {
 	s.Tablets[alias] = recovery.Tablet{
 		Record: s.Tablets[two].Record, Status: &tabletv1.FullStatus{Replication: &tabletv1.ReplicationStatus{
-			Receiver: proto.String("Yes"), Applier: proto.String("Yes"), SourceHost: proto.String("h"),
+			Receiver: new("Yes"), Applier: new("Yes"), SourceHost: new("h"),
 			SourcePort: &port,
 		}},
 	}

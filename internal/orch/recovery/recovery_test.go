@@ -29,9 +29,9 @@ var uids = map[string]uint32{old: 101, one: 102, two: 103}
 // testShard returns a three-tablet shard at the given positions, with old as the primary of term 7.
 func testShard(flavor string, executed map[string]string) recovery.Shard {
 	s := recovery.Shard{
-		Keyspace: &topov1.Keyspace{Name: proto.String("shop")},
+		Keyspace: &topov1.Keyspace{Name: new("shop")},
 		Record: &topov1.Shard{
-			Keyspace: proto.String("shop"), Name: proto.String("0"), Term: proto.Uint64(7), Primary: proto.String(old),
+			Keyspace: new("shop"), Name: new("0"), Term: proto.Uint64(7), Primary: new(old),
 		},
 		Tablets: map[string]recovery.Tablet{},
 	}
@@ -39,22 +39,22 @@ func testShard(flavor string, executed map[string]string) recovery.Shard {
 		cell, _, _ := strings.Cut(alias, "-")
 		rec := &topov1.Tablet{
 			Alias: &alias, Cell: &cell, Uid: &uid, Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(),
-			Host: proto.String("h"), MysqlPort: &uid, Flavor: &flavor,
+			Host: new("h"), MysqlPort: &uid, Flavor: &flavor,
 		}
 		st := &tabletv1.FullStatus{
-			Term: proto.Uint64(7), PrimaryTerm: proto.Uint64(7), Fenced: proto.Bool(false),
+			Term: proto.Uint64(7), PrimaryTerm: proto.Uint64(7), Fenced: new(false),
 			Server: &tabletv1.ServerStatus{
-				Responding: proto.Bool(true), ReadOnly: proto.Bool(alias != old),
-				Executed: proto.String(executed[alias]),
-				Flavor:   &flavor, Version: proto.String(versions[flavor]),
-				ServerUuid: proto.String("00000000-0000-0000-0000-000000000" + alias[len(alias)-3:]), ServerId: &uid,
+				Responding: new(true), ReadOnly: new(alias != old),
+				Executed: new(executed[alias]),
+				Flavor:   &flavor, Version: new(versions[flavor]),
+				ServerUuid: new("00000000-0000-0000-0000-000000000" + alias[len(alias)-3:]), ServerId: &uid,
 			},
-			Replication: &tabletv1.ReplicationStatus{Configured: proto.Bool(false)},
+			Replication: &tabletv1.ReplicationStatus{Configured: new(false)},
 		}
 		if alias != old {
 			st.Replication = &tabletv1.ReplicationStatus{
-				Configured: proto.Bool(true), Receiver: proto.String("Yes"), Applier: proto.String("Yes"),
-				SourceHost: proto.String("h"), SourcePort: proto.Uint32(101),
+				Configured: new(true), Receiver: new("Yes"), Applier: new("Yes"),
+				SourceHost: new("h"), SourcePort: proto.Uint32(101),
 			}
 		}
 		s.Tablets[alias] = recovery.Tablet{Record: rec, Status: st}
@@ -144,11 +144,11 @@ func TestHidingFactsNeverMakesAPlan(t *testing.T) {
 				st.Server.Version = &version
 				switch breakage {
 				case 1:
-					st.Server.Responding = proto.Bool(false)
+					st.Server.Responding = new(false)
 				case 2:
-					st.Fenced = proto.Bool(true)
+					st.Fenced = new(true)
 				case 3:
-					st.Replication.Applier = proto.String("No")
+					st.Replication.Applier = new("No")
 				}
 			}
 			st := hidden.Tablets[alias].Status
@@ -192,7 +192,7 @@ func TestHidingFactsNeverElects(t *testing.T) {
 			full.Tablets[alias].Status.PrimaryTerm, hidden.Tablets[alias].Status.PrimaryTerm = &reached, &reached
 			rdonly := rapid.IntRange(0, 3).Draw(t, "type of "+alias) == 0
 			for _, s := range []recovery.Shard{full, hidden} {
-				s.Tablets[alias].Record.ServerVersion = proto.String(versions[flavor])
+				s.Tablets[alias].Record.ServerVersion = new(versions[flavor])
 				if rdonly {
 					s.Tablets[alias].Record.Type = topov1.TabletType_TABLET_TYPE_RDONLY.Enum()
 				}
@@ -232,7 +232,7 @@ func TestCheckRemovable(t *testing.T) {
 	}{
 		"another has all": {func(recovery.Shard) {}, false},
 		"the other is behind": {func(s recovery.Shard) {
-			s.Tablets[two].Status.Server.Executed = proto.String(uOld + ":1-8")
+			s.Tablets[two].Status.Server.Executed = new(uOld + ":1-8")
 		}, true},
 		"the other is silent": {func(s recovery.Shard) {
 			s.Tablets[two] = recovery.Tablet{Record: s.Tablets[two].Record}
@@ -242,7 +242,7 @@ func TestCheckRemovable(t *testing.T) {
 			s.Tablets[old] = recovery.Tablet{Record: s.Tablets[old].Record}
 		}, true},
 		"the primary takes no writes": {func(s recovery.Shard) {
-			s.Tablets[old].Status.Server.ReadOnly = proto.Bool(true)
+			s.Tablets[old].Status.Server.ReadOnly = new(true)
 		}, true},
 		"semi-sync disabled": {func(s recovery.Shard) {
 			s.Keyspace.Durability = topov1.Durability_DURABILITY_NONE.Enum()
@@ -250,7 +250,7 @@ func TestCheckRemovable(t *testing.T) {
 		}, false},
 		"its ACKs do not count": {func(s recovery.Shard) {
 			s.Tablets[one].Record.Type = topov1.TabletType_TABLET_TYPE_RDONLY.Enum()
-			s.Tablets[old].Status.Server.ReadOnly = proto.Bool(true)
+			s.Tablets[old].Status.Server.ReadOnly = new(true)
 		}, false},
 	} {
 		s := testShard("mysql", map[string]string{old: uOld + ":1-9", one: uOld + ":1-9", two: uOld + ":1-9"})
@@ -276,7 +276,7 @@ func TestCheckRecordCurrent(t *testing.T) {
 		for alias, tablet := range s.Tablets {
 			tablet.Status.Term, tablet.Status.TermPrimary = s.Record.Term, s.Record.Primary
 			if slices.Contains(tt.later, alias) {
-				tablet.Status.Term, tablet.Status.TermPrimary = proto.Uint64(s.Record.GetTerm()+1), proto.String(one)
+				tablet.Status.Term, tablet.Status.TermPrimary = new(s.Record.GetTerm()+1), new(one)
 			}
 		}
 		if err := s.CheckRecordCurrent(); (err != nil) != tt.refused {
@@ -293,7 +293,7 @@ func TestInitialWithExternalSource(t *testing.T) {
 		code   errcode.Code
 	}{
 		"no source": {func(s *tabletv1.FullStatus) {
-			s.Replication = &tabletv1.ReplicationStatus{Configured: proto.Bool(false)}
+			s.Replication = &tabletv1.ReplicationStatus{Configured: new(false)}
 		}, 0},
 		"source in the shard": {func(*tabletv1.FullStatus) {}, 0},
 		"external source": {func(s *tabletv1.FullStatus) { s.Replication.SourcePort = proto.Uint32(3306) },
@@ -386,8 +386,8 @@ func TestDeadReplicaDoesNotBlockReparent(t *testing.T) {
 	at := uOld + ":1-9"
 	s := testShard("mysql", map[string]string{old: at, one: at, two: at})
 	s.Keyspace.Durability = topov1.Durability_DURABILITY_NONE.Enum()
-	s.Tablets[two].Record.ServerVersion = proto.String("8.4.3")
-	s.Tablets[two].Status.Server = &tabletv1.ServerStatus{Responding: proto.Bool(false)}
+	s.Tablets[two].Record.ServerVersion = new("8.4.3")
+	s.Tablets[two].Status.Server = &tabletv1.ServerStatus{Responding: new(false)}
 	if plan, err := recovery.PlanSwitchover(s, "", false); err != nil || plan.New != one {
 		t.Errorf("planned: %+v, %v", plan, err)
 	}
@@ -457,8 +457,8 @@ func TestCatchUp(t *testing.T) {
 		len(plan.Notes) == 0 {
 		t.Errorf("non-promotable replica is ahead: %+v, %v", plan, err)
 	}
-	s.Tablets[one].Status.Server.Version = proto.String("8.4.3")
-	s.Tablets[two].Status.Server.Version = proto.String("9.7.4")
+	s.Tablets[one].Status.Server.Version = new("8.4.3")
+	s.Tablets[two].Status.Server.Version = new("9.7.4")
 	if plan, err := recovery.PlanEmergency(s, ev, "", false); !errcode.Has(err, errcode.EvidenceMissing) {
 		t.Errorf("want no catch-up from a newer server version, got %+v, %v", plan, err)
 	}

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"fmt"
 
-	"google.golang.org/protobuf/proto"
-
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -20,7 +18,7 @@ func NewRestore(s Shard, previous topov1.TabletType) *topov1.Restore {
 	position := s.Tablets[s.Record.GetPrimary()].Executed()
 	// A tablet that sent no ACKs needs no bound.
 	if position.Known() && durability.Acknowledges(&topov1.Tablet{Type: &previous}) {
-		r.Term, r.Position = proto.Uint64(s.Record.GetTerm()), proto.String(position.String())
+		r.Term, r.Position = new(s.Record.GetTerm()), new(position.String())
 	}
 	return r
 }

@@ -46,9 +46,9 @@ func TestFailoverDuringClone(t *testing.T) {
 func TestCloneDoesNotWaitForDeadReplica(t *testing.T) {
 	s := threeTablets("mysql")
 	s.Tablets[two] = recovery.Tablet{Record: s.Tablets[two].Record, Unreachable: "no answer"}
-	s.Tablets[one].Status.Replication.Receiver = proto.String("No")
+	s.Tablets[one].Status.Replication.Receiver = new("No")
 	primary := s.Tablets[old].Status
-	primary.SemiSync = &tabletv1.SemiSyncStatus{SourceEnabled: proto.Bool(true)}
+	primary.SemiSync = &tabletv1.SemiSyncStatus{SourceEnabled: new(true)}
 	if recovery.CheckOutOfService(s, one) == nil || recovery.CheckDiscardData(s, one) == nil {
 		t.Error("a check passed although the primary is not known to lack ACKs")
 	}
@@ -56,7 +56,7 @@ func TestCloneDoesNotWaitForDeadReplica(t *testing.T) {
 	if err := recovery.CheckOutOfService(s, one); err != nil {
 		t.Error(err)
 	}
-	primary.Fenced, primary.WritesSuspended, primary.PrimaryTerm = proto.Bool(true), proto.Bool(true), s.Record.Term
+	primary.Fenced, primary.WritesSuspended, primary.PrimaryTerm = new(true), new(true), s.Record.Term
 	if err := recovery.CheckDiscardData(s, one); err != nil {
 		t.Error(err)
 	}
@@ -65,7 +65,7 @@ func TestCloneDoesNotWaitForDeadReplica(t *testing.T) {
 func TestBusyDonor(t *testing.T) {
 	s := threeTablets("mysql")
 	s.Tablets[two].Record.Type = topov1.TabletType_TABLET_TYPE_RESTORE.Enum()
-	other := &tabletv1.CloneStatus{Donor: proto.String(old), Phase: tabletv1.ClonePhase_CLONE_PHASE_RECEIVING.Enum()}
+	other := &tabletv1.CloneStatus{Donor: new(old), Phase: tabletv1.ClonePhase_CLONE_PHASE_RECEIVING.Enum()}
 	s.Tablets[two].Status.Clone = other
 	if donor, err := recovery.ChooseDonor(s, one, ""); donor != old || !errors.Is(err, recovery.ErrDonorBusy) {
 		t.Errorf("during the other transfer: %s, %v", donor, err)

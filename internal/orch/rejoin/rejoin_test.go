@@ -84,10 +84,10 @@ func (s *fixture) state(t *testing.T) string {
 // request builds a workflow request. An empty cause simulates an operator's request.
 func request(kind analysis.Recovery, cause analysis.Code, edit func(*orchv1.RecoverySpec)) run.Request {
 	spec := &orchv1.RecoverySpec{
-		Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(1), Tablet: proto.String(c),
+		Keyspace: new("shop"), Shard: new("0"), Term: proto.Uint64(1), Tablet: new(c),
 	}
 	if cause != "" {
-		spec.Cause = proto.String(string(cause))
+		spec.Cause = new(string(cause))
 	}
 	if edit != nil {
 		edit(spec)
@@ -168,7 +168,7 @@ func (s *fixture) performWith(t *testing.T, req run.Request, failpoint run.Failp
 func TestOutcomes(t *testing.T) {
 	const own = "00000000-0000-0000-0000-000000000103:1-1"
 	const done, failed = workflowv1.State_STATE_DONE, workflowv1.State_STATE_FAILED
-	force := func(spec *orchv1.RecoverySpec) { spec.Force = proto.Bool(true) }
+	force := func(spec *orchv1.RecoverySpec) { spec.Force = new(true) }
 	from := func(alias string) func(*orchv1.RecoverySpec) {
 		return func(spec *orchv1.RecoverySpec) { spec.Source = &alias }
 	}
@@ -195,7 +195,7 @@ func TestOutcomes(t *testing.T) {
 			wantText: "is now in term 1",
 		},
 		"the primary": {
-			kind: analysis.Clone, edit: func(spec *orchv1.RecoverySpec) { spec.Tablet = proto.String(a) }, want: failed,
+			kind: analysis.Clone, edit: func(spec *orchv1.RecoverySpec) { spec.Tablet = new(a) }, want: failed,
 			wantText: "it is the primary of",
 		},
 		"errant transactions purged": {
@@ -410,12 +410,12 @@ func TestStopsWaitingForStuckReplica(t *testing.T) {
 		wantText string
 	}{
 		"binlogs purged on the primary": {func(r *tabletv1.ReplicationStatus) {
-			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("No"), proto.Uint32(1236),
-				proto.String("the source purged required binary logs")
+			r.Receiver, r.LastIoErrno, r.LastIoError = new("No"), proto.Uint32(1236),
+				new("the source purged required binary logs")
 		}, "replica_needs_clone"},
 		"primary unreachable from the replica": {func(r *tabletv1.ReplicationStatus) {
-			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Connecting"), proto.Uint32(2003),
-				proto.String("no route")
+			r.Receiver, r.LastIoErrno, r.LastIoError = new("Connecting"), proto.Uint32(2003),
+				new("no route")
 		}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -469,7 +469,7 @@ func TestPrimaryChanges(t *testing.T) {
 						}
 						rec, rev, err := s.Topo.Shard(t.Context(), "shop", "0")
 						if err == nil {
-							rec.Term, rec.Primary = proto.Uint64(2), proto.String(b)
+							rec.Term, rec.Primary = proto.Uint64(2), new(b)
 							_, err = s.Topo.PutShard(t.Context(), rec, rev)
 						}
 						if err != nil {

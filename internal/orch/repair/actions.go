@@ -108,13 +108,13 @@ func setSemiSync(ctx context.Context, r *attempt) error {
 	req, detail := &tabletv1.SetSemiSyncRequest{Term: r.spec.Term}, ""
 	switch r.code {
 	case analysis.PrimarySemiSyncOff:
-		req.Source, detail = proto.Bool(true), "enable semi-sync on the primary"
+		req.Source, detail = new(true), "enable semi-sync on the primary"
 	case analysis.PrimarySemiSyncOn:
-		req.Source, detail = proto.Bool(false), "disable semi-sync on the primary"
+		req.Source, detail = new(false), "disable semi-sync on the primary"
 	case analysis.ReplicaSemiSyncOff:
-		req.Replica, detail = proto.Bool(true), "enable semi-sync ACKs on the replica"
+		req.Replica, detail = new(true), "enable semi-sync ACKs on the replica"
 	case analysis.ReplicaSemiSyncOn:
-		req.Replica, detail = proto.Bool(false), "disable semi-sync ACKs on the replica"
+		req.Replica, detail = new(false), "disable semi-sync ACKs on the replica"
 	default:
 		return run.Permanent(fmt.Errorf("%s is not a semi-sync finding", r.code))
 	}

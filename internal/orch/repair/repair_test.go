@@ -91,9 +91,9 @@ func (s *fixture) runnerWith(t *testing.T, failpoint run.Failpoint) *run.Runner 
 }
 
 func request(action analysis.Recovery, cause analysis.Code, tablet string) run.Request {
-	spec := &orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(1)}
+	spec := &orchv1.RecoverySpec{Keyspace: new("shop"), Shard: new("0"), Term: proto.Uint64(1)}
 	if cause != "" {
-		spec.Cause = proto.String(string(cause))
+		spec.Cause = new(string(cause))
 	}
 	if tablet != "" {
 		spec.Tablet = &tablet
@@ -154,7 +154,7 @@ func faults() []fault {
 			code: analysis.RecordOutdated, action: analysis.RestoreRecord, tablet: c, inject: restored,
 			adjustWant: func(s *fixture) {
 				_ = s.Topo.UpdateShard(context.Background(), "shop", "0", func(rec *topov1.Shard) error {
-					rec.Term, rec.Primary = proto.Uint64(2), proto.String(b)
+					rec.Term, rec.Primary = proto.Uint64(2), new(b)
 					return nil
 				})
 			},

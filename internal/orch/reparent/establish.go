@@ -114,7 +114,7 @@ func (j *job) nextRecord(ctx context.Context, w *run.Work) (*topov1.Shard, topo.
 		return nil, topo.Change{}, err
 	}
 	record := proto.Clone(shard.Record).(*topov1.Shard)
-	record.Term = proto.Uint64(j.newTerm(w))
+	record.Term = new(j.newTerm(w))
 	record.Primary = &next
 	record.PrimarySince = timestamppb.Now()
 	// The values of the previous term must not survive, even if this one has none.
@@ -301,7 +301,7 @@ func (j *job) promote(ctx context.Context, w *run.Work, shard *discovery.Shard, 
 				// The agent would otherwise stay fenced because of transactions lost in a restart.
 				// If this call fails, the agent reports why.
 				_, _ = agent.StartServer(ctx,
-					connect.NewRequest(&tabletv1.StartServerRequest{AcceptDataLoss: proto.Bool(true)}))
+					connect.NewRequest(&tabletv1.StartServerRequest{AcceptDataLoss: new(true)}))
 			}
 			for {
 				resp, err := agent.Promote(ctx, connect.NewRequest(&tabletv1.PromoteRequest{

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
@@ -127,7 +126,7 @@ func (f *fixture) startRunner(t *testing.T) {
 func (f *fixture) request(kind string, change func(*orchv1.RecoverySpec)) run.Request {
 	f.t.Helper()
 	spec := &orchv1.RecoverySpec{
-		Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(f.record().GetTerm()),
+		Keyspace: new("shop"), Shard: new("0"), Term: new(f.record().GetTerm()),
 		Timeout: durationpb.New(20 * time.Second),
 	}
 	if change != nil {
@@ -148,7 +147,7 @@ func to(alias string) func(*orchv1.RecoverySpec) {
 	}
 }
 
-func force(s *orchv1.RecoverySpec) { s.Force = proto.Bool(true) }
+func force(s *orchv1.RecoverySpec) { s.Force = new(true) }
 
 // failure is the error of a failed workflow, with the code that its step stored.
 type failure struct {

@@ -226,7 +226,7 @@ func TestRestoredTopology(t *testing.T) {
 		for _, kind := range []string{reparent.Planned, reparent.Emergency} {
 			f := newFixture(t, false)
 			f.SetPrimary(b, 2) // not reflected in the record
-			_, err := f.perform(kind, func(s *orchv1.RecoverySpec) { force(s); s.NewPrimary = proto.String(c) })
+			_, err := f.perform(kind, func(s *orchv1.RecoverySpec) { force(s); s.NewPrimary = new(c) })
 			wantCode(t, err, errcode.RefusedByState)
 			if !strings.Contains(err.Error(), b+" is primary in term 2") {
 				t.Error(err)
@@ -262,7 +262,7 @@ func TestPlannedFailureRollsBack(t *testing.T) {
 				f := newFixture(t, false)
 				tt.setup(f)
 				_, err := f.perform(reparent.Planned, func(s *orchv1.RecoverySpec) {
-					s.NewPrimary, s.Timeout = proto.String(b), durationpb.New(3*time.Second)
+					s.NewPrimary, s.Timeout = new(b), durationpb.New(3*time.Second)
 				})
 				if err == nil {
 					t.Fatal("want an error")
@@ -371,7 +371,7 @@ func TestPreattachRollback(t *testing.T) {
 			s.Fail("Demote", connect.NewError(connect.CodeInternal, errors.New("boom")))
 		})
 		w, err := f.perform(reparent.Planned, func(s *orchv1.RecoverySpec) {
-			s.NewPrimary, s.Timeout = proto.String(c), durationpb.New(3*time.Second)
+			s.NewPrimary, s.Timeout = new(c), durationpb.New(3*time.Second)
 		})
 		if err == nil {
 			t.Fatal("want an error")

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
@@ -357,11 +356,11 @@ func TestEmergencyRollbackUnfences(t *testing.T) {
 	}{
 		"was writable": {want: true, note: "has unfenced the server"},
 		"fencing failed partway": {
-			readOnly: true, broken: &tabletv1.FenceServerResponse{WasWritable: proto.Bool(true)}, want: true,
+			readOnly: true, broken: &tabletv1.FenceServerResponse{WasWritable: new(true)}, want: true,
 			note: "has unfenced the server",
 		},
 		"fencing failed, was read-only": {
-			readOnly: true, broken: &tabletv1.FenceServerResponse{WasWritable: proto.Bool(false)},
+			readOnly: true, broken: &tabletv1.FenceServerResponse{WasWritable: new(false)},
 		},
 		"was already read-only": {readOnly: true},
 		"semi-sync disabled": {

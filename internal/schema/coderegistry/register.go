@@ -3,6 +3,7 @@ package coderegistry
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"strings"
 
@@ -188,9 +189,7 @@ func RenamesOf(x *parse.DDLStmt, databaseOf func(qualifier string) string) (list
 // after returns the versions that the views and triggers of a database get through renames.
 func (r Records) after(database string, renames []Rename) additions {
 	known, added := additions{}, additions{}
-	for key, versions := range r.of(database) {
-		known[key] = versions
-	}
+	maps.Insert(known, r.of(database))
 	for _, rename := range renames {
 		step := additions{keyOf(database, stored.View, rename.To): known[keyOf(database, stored.View, rename.From)]}
 		for key, versions := range known {

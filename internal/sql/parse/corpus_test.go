@@ -27,7 +27,7 @@ func readCorpus(t testing.TB, file string) []entry {
 		t.Fatal(err)
 	}
 	var list []entry
-	for _, e := range strings.Split(string(text), "\n\n") {
+	for e := range strings.SplitSeq(string(text), "\n\n") {
 		if src, want, ok := strings.Cut(e, "\n----"); ok {
 			list = append(list, entry{strings.TrimLeft(src, "\n"), strings.TrimSpace(want)})
 		}

@@ -14,8 +14,8 @@ func checkOrder(t *testing.T, src string, v reflect.Value) {
 			checkOrder(t, src, v.Elem())
 		}
 	case reflect.Struct:
-		for i := range v.NumField() {
-			checkOrder(t, src, v.Field(i))
+		for _, field := range v.Fields() {
+			checkOrder(t, src, field)
 		}
 	case reflect.Slice:
 		end := 0

@@ -75,7 +75,7 @@ func makeWords() map[string]wordEntry {
 		list  string
 		flags wordFlags
 	}{{wordsPlain, 0}, {wordsReserved, reserved}, {wordsMySQL, reservedMySQL}, {wordsMariaDB, reservedMariaDB}} {
-		for _, w := range strings.Fields(group.list) {
+		for w := range strings.FieldsSeq(group.list) {
 			t[w] = wordEntry{w, t[w].flags | group.flags}
 		}
 	}

@@ -3,6 +3,7 @@ package planner_test
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"runtime"
 	"strings"
 	"testing"
@@ -128,9 +129,7 @@ func expandingEnv(t *testing.T) plan.Env {
 	for shard, table := range map[*catalog.Shard]string{shop: "event", main: "log"} {
 		views := strings.Split(list(viewLevels, "v# (id) as select x.id as id from v^ x join v^ y", ";"), ";")
 		views = append(views, "v0 (id) as select id from "+table)
-		for name, view := range catalogtest.Shard(version, "", views...).Tables {
-			shard.Tables[name] = view
-		}
+		maps.Copy(shard.Tables, catalogtest.Shard(version, "", views...).Tables)
 	}
 	return plan.Env{
 		VSchema: ruleCluster(t), Database: "shop", Mode: parse.Mode{Version: 80400},

@@ -113,7 +113,7 @@ func newParser(db *catalog.Database, body, sqlMode string, charsets catalog.Code
 	v := db.Flavor.Version()
 	mode := parse.Mode{MariaDB: db.Flavor.IsMariaDB(), Version: v.Major*10000 + v.Minor*100 + v.Patch}
 	p := &parser{db: db, charsets: charsets, src: []byte(body), out: &Program{Mode: mode.WithSQLMode(sqlMode)}}
-	for _, flag := range strings.Split(sqlMode, ",") {
+	for flag := range strings.SplitSeq(sqlMode, ",") {
 		if flag == "ORACLE" || flag == "MSSQL" || flag == "SIMULTANEOUS_ASSIGNMENT" {
 			p.refuse("code with the sql_mode %s", flag)
 		}

@@ -115,7 +115,7 @@ func TestCommonKeysDoNotAllocate(t *testing.T) {
 
 // FuzzConvert checks that a stored value has the same key as the input that produced it.
 func FuzzConvert(f *testing.F) {
-	for _, sql := range strings.Split(numbers+"|"+texts+"|"+times+"|"+addresses, "|") {
+	for sql := range strings.SplitSeq(numbers+"|"+texts+"|"+times+"|"+addresses, "|") {
 		f.Add(uint8(literal(sql).Kind), literal(sql).Raw)
 	}
 	table := catalogtest.Table("t (a tinyint, b decimal(5,2), c double, d bit(9), e year, f timestamp(2), g time(1), " +

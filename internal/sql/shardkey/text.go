@@ -261,7 +261,7 @@ func (c *column) toMembers(v vindex.Value, u use, buf []byte) (vindex.Value, boo
 		}
 		n = uint64(at + 1)
 	case len(v.Raw) > 0:
-		for _, name := range bytes.Split(v.Raw, []byte(",")) {
+		for name := range bytes.SplitSeq(v.Raw, []byte(",")) {
 			at := c.member(name)
 			if at < 0 {
 				return v, false

@@ -25,8 +25,8 @@ func TestHashCoversCatalog(t *testing.T) {
 		case typ.Kind() == reflect.Pointer, typ.Kind() == reflect.Slice:
 			check(path, typ.Elem())
 		case typ.Kind() == reflect.Struct:
-			for i := range typ.NumField() {
-				check(path+"."+typ.Field(i).Name, typ.Field(i).Type)
+			for field := range typ.Fields() {
+				check(path+"."+field.Name, field.Type)
 			}
 		case typ.Kind() == reflect.String, typ.Kind() == reflect.Bool, zero.CanInt(), zero.CanUint():
 		default:

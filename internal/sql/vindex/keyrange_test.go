@@ -118,7 +118,7 @@ func TestCheckPartition(t *testing.T) {
 		"-40 40- 40-80 80-": "shards 40-80 and 40- overlap",
 	} {
 		var ranges []KeyRange
-		for _, name := range strings.Fields(names) {
+		for name := range strings.FieldsSeq(names) {
 			r, err := ParseShardName(name)
 			if err != nil {
 				t.Fatal(err)

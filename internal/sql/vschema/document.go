@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -405,10 +406,8 @@ func (n node) oneOf(to *string, choices ...string) error {
 	if err := n.text(to); err != nil {
 		return err
 	}
-	for _, c := range choices {
-		if *to == c {
-			return nil
-		}
+	if slices.Contains(choices, *to) {
+		return nil
 	}
 	return n.errorf("%q is not one of %s", *to, strings.Join(choices[1:], ", "))
 }

@@ -335,8 +335,7 @@ func (s *Store) suspectAfter() time.Duration { return max(slowRequestTimeout, 2*
 
 // isAmbiguous reports whether err leaves the outcome of a request unknown.
 func isAmbiguous(err error) bool {
-	var e rpctypes.EtcdError
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[rpctypes.EtcdError](err); ok {
 		return e.Code() == codes.Unavailable
 	}
 	// A member that is stopping passes on the errors of Raft without a code.

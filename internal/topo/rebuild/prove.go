@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
@@ -166,7 +165,7 @@ func (p *Plan) settleWorkflows(now time.Time) {
 			w.State, w.WaitingFor = workflowv1.State_STATE_CANCELLED.Enum(), nil
 			if op := w.GetOperation(); op != nil {
 				op.EndedAt = timestamppb.New(now)
-				op.Error = proto.String("etcd lost data, so the outcome is unknown; no step was resumed or rolled back")
+				op.Error = new("etcd lost data, so the outcome is unknown; no step was resumed or rolled back")
 			}
 			p.correct("workflow %s: closed, because its journal may be out of date", w.GetId())
 		}

@@ -136,7 +136,7 @@ func (r *Runner) dryRun(ctx context.Context, w *workflowv1.Workflow, op Operatio
 		work.fillOutcome(&out)
 		steps[i].Parts = out.Parts
 		if err != nil {
-			steps[i].LastError = proto.String(err.Error())
+			steps[i].LastError = new(err.Error())
 			return steps[:i+1], err
 		}
 		// Later steps read the facts of earlier ones, as in a real run.

@@ -7,7 +7,6 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
@@ -16,7 +15,7 @@ func TestIdleTracker(t *testing.T) {
 	start := time.Unix(1_700_000_000, 0)
 	for _, skew := range []time.Duration{0, 10 * time.Minute, -10 * time.Minute} {
 		record := func(id string, written time.Duration) *workflowv1.Workflow {
-			return &workflowv1.Workflow{Id: proto.String(id), UpdatedAt: timestamppb.New(start.Add(written + skew))}
+			return &workflowv1.Workflow{Id: new(id), UpdatedAt: timestamppb.New(start.Add(written + skew))}
 		}
 		entries := func(ws ...*workflowv1.Workflow) (out []topo.WorkflowEntry) {
 			for _, w := range ws {

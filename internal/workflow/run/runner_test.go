@@ -555,15 +555,15 @@ func TestDeclineAndPrune(t *testing.T) {
 	bubble(t, func(t *testing.T, tp *topo.Topo) {
 		j := run.NewJournal(tp, quiet)
 		seen := &workflowv1.Evidence{
-			Problem: proto.String("dead_primary"), Scope: proto.String("shop/-80"),
+			Problem: new("dead_primary"), Scope: new("shop/-80"),
 			Unknown: []string{"zone1-102: receiver: never reported"},
 			Observations: []*workflowv1.Observation{
 				{
-					Fact: proto.String("server answers"), Value: proto.String("no"), Source: proto.String("zone1-101"),
+					Fact: new("server answers"), Value: new("no"), Source: new("zone1-101"),
 					At: timestamppb.Now(),
 				},
 			},
-			Decision: proto.String("no action: the replica's state is unknown"),
+			Decision: new("no action: the replica's state is unknown"),
 		}
 		must(t, j.Decline(t.Context(), workflow.Plan{ID: "shop.old", Kind: "recovery", Evidence: seen}, 1))
 		settle(run.KeepFinishedFor)
@@ -638,14 +638,14 @@ func TestExplain(t *testing.T) {
 		choose := run.Step{
 			Step: workflow.Step{Name: "choose", Changes: "nothing", ReadOnly: true},
 			Do: func(_ context.Context, w *run.Work) error {
-				w.Explain(&workflowv1.Evidence{Decision: proto.String("no replica has all transactions")})
+				w.Explain(&workflowv1.Evidence{Decision: new("no replica has all transactions")})
 				return run.Permanent(errors.New("no replica can be promoted"))
 			},
 		}
 		r, stop := node(t, tp, "n1", singleOp(choose))
 		defer stop()
 		_, err := r.Begin(t.Context(), run.Request{
-			ID: id, Kind: "script", Evidence: &workflowv1.Evidence{Decision: proto.String("replace it")},
+			ID: id, Kind: "script", Evidence: &workflowv1.Evidence{Decision: new("replace it")},
 		})
 		must(t, err)
 		if w := awaitState(t, r, failed); w.GetEvidence().GetDecision() != "no replica has all transactions" {

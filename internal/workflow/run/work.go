@@ -217,7 +217,7 @@ func (w *Work) Act(ctx context.Context, target, detail string, fn func(ctx conte
 	defer w.mu.Unlock()
 	part.Took = durationpb.New(time.Since(began))
 	if err != nil {
-		part.Error = proto.String(w.sealer.Seal(err))
+		part.Error = new(w.sealer.Seal(err))
 		return fmt.Errorf("%s: %w", target, err)
 	}
 	w.Progress()

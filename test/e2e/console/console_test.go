@@ -335,7 +335,7 @@ func (fx fixture) targetRows() string {
 		}
 		agent := tabletv1connect.NewTabletServiceClient(fx.HTTP(certs.Tablet), fmt.Sprint("http://127.0.0.1:", p.Port))
 		resp, err := agent.ExecuteSql(fx.t.Context(), connect.NewRequest(&tabletv1.ExecuteSqlRequest{
-			Sql: proto.String("SELECT id FROM shop.customer"), MaxRows: proto.Uint32(1000),
+			Sql: new("SELECT id FROM shop.customer"), MaxRows: proto.Uint32(1000),
 		}))
 		if err != nil && strings.Contains(err.Error(), "doesn't exist") {
 			missing++

@@ -70,7 +70,7 @@ func startFake(t *testing.T) string {
 	web.Register(mux)
 	var polls atomic.Int64
 	serve(mux, controlv1connect.ConsoleServiceGetSessionProcedure, func() *controlv1.GetSessionResponse {
-		return &controlv1.GetSessionResponse{Node: proto.String("FAKE API with simulated shards")}
+		return &controlv1.GetSessionResponse{Node: new("FAKE API with simulated shards")}
 	})
 	serve(mux, controlv1connect.ConsoleServiceGetClusterMapProcedure, func() *controlv1.GetClusterMapResponse {
 		return fakeMap(int(polls.Add(1)))
@@ -79,7 +79,7 @@ func startFake(t *testing.T) string {
 		resp := new(controlv1.GetSizesResponse)
 		for i := range fakeShards {
 			resp.Shards = append(resp.Shards, &controlv1.ShardSize{
-				Keyspace: proto.String("fake"), Shard: shardName(i), Bytes: proto.Uint64(uint64(100+i*37%90) << 30),
+				Keyspace: new("fake"), Shard: shardName(i), Bytes: new(uint64(100+i*37%90) << 30),
 			})
 		}
 		return resp
@@ -88,8 +88,8 @@ func startFake(t *testing.T) string {
 		resp := &controlv1.GetTrafficResponse{Gateways: &controlv1.GatewayCoverage{Answered: []string{"fake"}}}
 		for i := range fakeShards {
 			resp.Shards = append(resp.Shards, &controlv1.ShardLoad{
-				Keyspace: proto.String("fake"), Shard: shardName(i),
-				QueriesPerSecond: proto.Float64(float64((i*i + 97*int(polls.Load())) % 4001)),
+				Keyspace: new("fake"), Shard: shardName(i),
+				QueriesPerSecond: new(float64((i*i + 97*int(polls.Load())) % 4001)),
 			})
 		}
 		return resp
@@ -114,27 +114,27 @@ func shardName(i int) *string {
 		}
 		return fmt.Sprintf("%04x", n<<16/fakeShards)
 	}
-	return proto.String(bound(i) + "-" + bound(i+1))
+	return new(bound(i) + "-" + bound(i+1))
 }
 
 // fakeMap returns shards of three tablets, whose lag changes with each poll. Shard 1 is down, shard
 // 2 is unknown, and every 150th is degraded.
 func fakeMap(poll int) *controlv1.GetClusterMapResponse {
-	keyspace := &controlv1.KeyspaceSummary{Name: proto.String("fake")}
+	keyspace := &controlv1.KeyspaceSummary{Name: new("fake")}
 	for i := range fakeShards {
 		shard := &controlv1.ShardSummary{
-			Name: shardName(i), Health: controlv1.Health_HEALTH_OK.Enum(), Serving: proto.Bool(true),
-			Primary: proto.String(fmt.Sprintf("fake-%d-a", i)),
+			Name: shardName(i), Health: controlv1.Health_HEALTH_OK.Enum(), Serving: new(true),
+			Primary: new(fmt.Sprintf("fake-%d-a", i)),
 		}
 		for _, suffix := range "abc" {
 			shard.Tablets = append(shard.Tablets, &controlv1.TabletSummary{
-				Alias: proto.String(fmt.Sprintf("fake-%d-%c", i, suffix)), Health: shard.Health,
+				Alias: new(fmt.Sprintf("fake-%d-%c", i, suffix)), Health: shard.Health,
 				Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Source: shard.Primary,
-				Replicating: proto.Bool(true), Lag: durationpb.New(time.Duration((i+poll*31)%900) * time.Millisecond),
+				Replicating: new(true), Lag: durationpb.New(time.Duration((i+poll*31)%900) * time.Millisecond),
 			})
 		}
 		primary, replica := shard.Tablets[0], shard.Tablets[2]
-		primary.Type, primary.Source, primary.Lag = topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), proto.String(""), nil
+		primary.Type, primary.Source, primary.Lag = topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), new(""), nil
 		switch {
 		case i == 1:
 			shard.Health, shard.Reasons = controlv1.Health_HEALTH_DOWN.Enum(), []string{"the primary is dead"}
@@ -146,7 +146,7 @@ func fakeMap(poll int) *controlv1.GetClusterMapResponse {
 			}
 		case i%150 == 3:
 			shard.Health, shard.Reasons = controlv1.Health_HEALTH_DEGRADED.Enum(), []string{"a replica has stopped"}
-			replica.Health, replica.Replicating, replica.Lag = shard.Health, proto.Bool(false), nil
+			replica.Health, replica.Replicating, replica.Lag = shard.Health, new(false), nil
 		}
 		keyspace.Shards = append(keyspace.Shards, shard)
 	}
@@ -159,24 +159,24 @@ func fakeBackups() *controlv1.ListBackupsResponse {
 		return timestamppb.New(time.Now().Add(-hours * time.Hour))
 	}
 	state := &controlv1.KeyspaceBackups{
-		Keyspace: proto.String("fake"), Schedule: &topov1.BackupSchedule{When: proto.String("@daily")},
+		Keyspace: new("fake"), Schedule: &topov1.BackupSchedule{When: new("@daily")},
 		NextBackupAt: ago(-14),
 		Restorable:   []*controlv1.TimeRange{{From: ago(58), To: ago(40)}, {From: ago(34), To: ago(0)}},
-		Archives:     []*controlv1.ShardArchive{{Shard: shardName(2), Problem: proto.String("there is no report")}},
+		Archives:     []*controlv1.ShardArchive{{Shard: shardName(2), Problem: new("there is no report")}},
 	}
 	for i, verification := range []*backupv1.Verification{
-		{At: ago(50), Error: proto.String("a checksum differs"), Damaged: proto.Bool(true)},
+		{At: ago(50), Error: new("a checksum differs"), Damaged: new(true)},
 		{At: ago(30), Tables: proto.Uint64(4), Rows: proto.Uint64(100_000)}, nil,
 	} {
 		state.Backups = append(state.Backups, &controlv1.Backup{
 			Manifest: &backupv1.Manifest{
-				Id: proto.String(fmt.Sprint("fake-", i)), FinishedAt: ago(time.Duration(58 - 24*i)),
+				Id: new(fmt.Sprint("fake-", i)), FinishedAt: ago(time.Duration(58 - 24*i)),
 			},
 			Bytes: proto.Uint64(90 << 30), StoredBytes: proto.Uint64(20 << 30), Verification: verification,
 		})
 	}
 	return &controlv1.ListBackupsResponse{
-		Url: proto.String("s3://fake"), Keyspaces: []*controlv1.KeyspaceBackups{state},
+		Url: new("s3://fake"), Keyspaces: []*controlv1.KeyspaceBackups{state},
 	}
 }
 

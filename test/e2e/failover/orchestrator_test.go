@@ -8,8 +8,6 @@ import (
 	"syscall"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
@@ -77,7 +75,7 @@ func observeMode(fx *fixture) {
 	observe := func(on bool) {
 		fx.t.Helper()
 		err := fx.topo.UpdatePolicy(fx.t.Context(), func(p *orchv1.Policy) error {
-			p.Modes = []*orchv1.Mode{{Observe: &on, By: proto.String("the test")}}
+			p.Modes = []*orchv1.Mode{{Observe: &on, By: new("the test")}}
 			return nil
 		})
 		if err != nil {

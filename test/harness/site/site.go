@@ -383,10 +383,8 @@ func (c *Cluster) args(name string) []string {
 
 func (c *Cluster) shardOf(alias string) string {
 	for shard, list := range c.tablets {
-		for _, a := range list {
-			if a == alias {
-				return shard
-			}
+		if slices.Contains(list, alias) {
+			return shard
 		}
 	}
 	c.t.Fatalf("there is no tablet %s", alias)

@@ -18,7 +18,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -413,7 +412,7 @@ func (k *Keeper) Report(unknowns map[string]string) *tabletv1.LeaseStatus {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now, v := k.cfg.Now(), k.core.View()
-	s := &tabletv1.LeaseStatus{TopologyReachable: v.Reachable, Held: proto.Bool(v.Leased && now < v.LeaseEnd)}
+	s := &tabletv1.LeaseStatus{TopologyReachable: v.Reachable, Held: new(v.Leased && now < v.LeaseEnd)}
 	if v.Reachable == nil {
 		unknowns["lease.topology_reachable"] = "this tablet has not requested a lease"
 	}
@@ -445,7 +444,7 @@ func confirmations(now lease.Instant, v lease.View) *tabletv1.Confirmations {
 	slices.Sort(aliases)
 	out := &tabletv1.Confirmations{}
 	for _, alias := range aliases {
-		c := &tabletv1.Confirmation{Alias: proto.String(alias)}
+		c := &tabletv1.Confirmation{Alias: new(alias)}
 		if end, ok := v.Grants[alias]; ok && now < end {
 			c.Left = durationpb.New(end.Sub(now))
 		}

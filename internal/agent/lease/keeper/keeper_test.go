@@ -51,11 +51,11 @@ func TestKeeper(t *testing.T) {
 		defer store.Close()
 		tp := topo.New(store)
 		ctx, cancel := context.WithCancel(t.Context())
-		must(t, tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: proto.String("shop")}))
+		must(t, tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("shop")}))
 		must(t,
 			tp.CreateShard(ctx, &topov1.Shard{
-				Keyspace: proto.String("shop"), Name: proto.String("-80"), Term: proto.Uint64(1),
-				Primary: proto.String("zone1-1"),
+				Keyspace: new("shop"), Name: new("-80"), Term: proto.Uint64(1),
+				Primary: new("zone1-1"),
 			}))
 		base := time.Now()
 		var confirms atomic.Bool

@@ -185,11 +185,11 @@ func TestLeaseSurvivesEtcdLeaderChange(t *testing.T) {
 	tp := topo.New(renewed)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	must(t, tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: proto.String("shop")}))
+	must(t, tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("shop")}))
 	must(t,
 		tp.CreateShard(ctx, &topov1.Shard{
-			Keyspace: proto.String("shop"), Name: proto.String("-80"), Term: proto.Uint64(1),
-			Primary: proto.String("zone1-1"),
+			Keyspace: new("shop"), Name: new("-80"), Term: proto.Uint64(1),
+			Primary: new("zone1-1"),
 		}))
 
 	k := New(Config{

@@ -8,7 +8,7 @@ import (
 func TestServerOf(t *testing.T) {
 	args := func(s string) [][]byte {
 		var out [][]byte
-		for _, a := range strings.Fields(s) {
+		for a := range strings.FieldsSeq(s) {
 			out = append(out, []byte(a))
 		}
 		return out

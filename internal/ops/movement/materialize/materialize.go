@@ -135,7 +135,7 @@ func (j *job) movedTable(
 	if !t.Copyable() {
 		return nil, run.Refused("table %s: %v", t.Name, copier.ErrNoKey)
 	}
-	moved := &reshardv1.MovedTable{Name: &t.Name, Into: proto.String(reserved.StagingTablePrefix + j.spec.GetInto())}
+	moved := &reshardv1.MovedTable{Name: &t.Name, Into: new(reserved.StagingTablePrefix + j.spec.GetInto())}
 	if moved.OnSources, err = from.Placement(t); err == nil {
 		moved.OnTargets, err = to.PlacementAs(t, j.spec.GetInto(), j.view.sourceColumn)
 	}

@@ -8,8 +8,6 @@ import (
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // TestSetRules checks that every name of a table resolves to the right keyspace for each tablet
@@ -91,9 +89,9 @@ func TestConflictingRule(t *testing.T) {
 // rules can.
 func TestOwner(t *testing.T) {
 	m := &reshardv1.Movement{
-		Workflow: proto.String("b.in"), Tables: []*reshardv1.MovedTable{{Name: proto.String("t")}},
-		Sources: []*reshardv1.MovementEnd{{Keyspace: proto.String("a")}},
-		Targets: []*reshardv1.MovementEnd{{Keyspace: proto.String("b")}},
+		Workflow: new("b.in"), Tables: []*reshardv1.MovedTable{{Name: new("t")}},
+		Sources: []*reshardv1.MovementEnd{{Keyspace: new("a")}},
+		Targets: []*reshardv1.MovementEnd{{Keyspace: new("b")}},
 	}
 	before := &vschema.Rules{}
 	setRules(before, "a", "b", "t", routes{"primary": "a", "replica": "b", "rdonly": "a"})

@@ -10,8 +10,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // TestCheckRoutingRules checks that hidden tables and dangling rules are reported, unless a
@@ -20,7 +18,7 @@ func TestCheckRoutingRules(t *testing.T) {
 	store := mem.New()
 	defer store.Close()
 	tp := topo.New(store).WithLogger(slog.New(slog.DiscardHandler))
-	_, err := tp.PutRoutingRules(t.Context(), &topov1.RoutingRules{Json: proto.String(`{"rules": [
+	_, err := tp.PutRoutingRules(t.Context(), &topov1.RoutingRules{Json: new(`{"rules": [
 		{"from_table": "item", "to_tables": ["shop.item"]}, {"from_table": "main.item", "to_tables": ["shop.item"]},
 		{"from_table": "main.other", "to_tables": ["shop.item"]},
 		{"from_table": "main.other@replica", "to_tables": ["main.other"]},
@@ -61,8 +59,8 @@ func TestCheckRoutingRules(t *testing.T) {
 		t.Errorf("found %q\nwant %q", got, all)
 	}
 	err = tp.CreateMovement(t.Context(), &reshardv1.Movement{
-		Workflow: proto.String("shop.in"), Tables: []*reshardv1.MovedTable{
-			{Name: proto.String("item")}, {Name: proto.String("n"), Into: proto.String("_rows_of_sums")},
+		Workflow: new("shop.in"), Tables: []*reshardv1.MovedTable{
+			{Name: new("item")}, {Name: new("n"), Into: new("_rows_of_sums")},
 		},
 	})
 	if err != nil {

@@ -10,14 +10,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // TestCheckForeignKeys checks that parent and child rows must move to the same shard.
 func TestCheckForeignKeys(t *testing.T) {
 	by := func(table, column string) *reshardv1.MovedTable {
-		p := &reshardv1.Placement{Vindex: proto.String("xxhash"), Columns: []string{column}}
+		p := &reshardv1.Placement{Vindex: new("xxhash"), Columns: []string{column}}
 		if column == "" {
 			p = nil
 		}

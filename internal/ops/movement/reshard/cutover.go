@@ -310,7 +310,7 @@ func endServingTerm(rec *topov1.Shard, facts workflow.Facts) error {
 	}
 	// The agent was demoted in the old term. A new one makes the server writable for the reverse
 	// streams, and makes the agent reject a delayed UndoDemote.
-	rec.Term = proto.Uint64(rec.GetTerm() + 1)
+	rec.Term = new(rec.GetTerm() + 1)
 	rec.ServedUntil = timestamppb.Now()
 	return nil
 }
@@ -383,7 +383,7 @@ func (j *job) removeShards(ctx context.Context, w *run.Work) error {
 			}
 			for _, t := range tablets {
 				_, err := j.Agents.Agent(t).StopServer(ctx,
-					connect.NewRequest(&tabletv1.StopServerRequest{KeepDown: proto.Bool(true)}))
+					connect.NewRequest(&tabletv1.StopServerRequest{KeepDown: new(true)}))
 				if err != nil && (force || connect.CodeOf(err) == connect.CodeFailedPrecondition) {
 					w.Warn(shard + ": " +
 						fmt.Sprintf("the shard stays in the topology because the server of %s could not be stopped: "+

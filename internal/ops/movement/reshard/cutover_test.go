@@ -13,7 +13,7 @@ import (
 // as writable.
 func TestAcceptsWrites(t *testing.T) {
 	open := &tabletv1.FullStatus{
-		AppAccountLocked: proto.Bool(false), Server: &tabletv1.ServerStatus{ReadOnly: proto.Bool(false)},
+		AppAccountLocked: new(false), Server: &tabletv1.ServerStatus{ReadOnly: new(false)},
 	}
 	if !acceptsWrites(open) {
 		t.Fatal("a writable primary was reported as not writable")

@@ -43,10 +43,10 @@ func New(flavor string) *Shard {
 	now := time.Unix(1_800_000_000, 0).UTC()
 	s := &Shard{Now: now, Flavor: flavor, Input: evidence.Input{
 		Observer: "c1", Release: "1.2.0", RecordsAt: now,
-		Keyspace: &topov1.Keyspace{Name: proto.String("shop")},
+		Keyspace: &topov1.Keyspace{Name: new("shop")},
 		Shard: &topov1.Shard{
-			Keyspace: proto.String("shop"), Name: proto.String("0"), Term: proto.Uint64(Term),
-			Primary: proto.String(Primary),
+			Keyspace: new("shop"), Name: new("0"), Term: proto.Uint64(Term),
+			Primary: new(Primary),
 		},
 		Lease:   fact.Known(evidence.Lease{Holder: Primary, Term: Term}, now, "topology"),
 		Reports: map[string]evidence.Observation{}, Servers: map[string]fact.Fact[evidence.Contact]{},
@@ -66,10 +66,10 @@ func (s *Shard) add(alias string, id uint32) {
 		typ = topov1.TabletType_TABLET_TYPE_RDONLY
 	}
 	rec := &topov1.Tablet{
-		Alias: &alias, Cell: proto.String(alias[:1]), Uid: &id, Keyspace: proto.String("shop"),
-		Shard: proto.String("0"), Type: &typ,
-		Host: proto.String("10.0.0." + alias[2:]), MysqlPort: proto.Uint32(3306), Flavor: &s.Flavor,
-		ServerVersion: proto.String(s.version()),
+		Alias: &alias, Cell: new(alias[:1]), Uid: &id, Keyspace: new("shop"),
+		Shard: new("0"), Type: &typ,
+		Host: new("10.0.0." + alias[2:]), MysqlPort: proto.Uint32(3306), Flavor: &s.Flavor,
+		ServerVersion: new(s.version()),
 	}
 	s.Tablets = append(s.Tablets, rec)
 	s.Reports[alias] = evidence.Observation{Record: rec, Status: s.status(alias, id, typ), ReceivedAt: s.Now}
@@ -104,37 +104,37 @@ func (s *Shard) status(alias string, id uint32, typ topov1.TabletType) *tabletv1
 	primary := alias == Primary
 	at := s.GTIDs(100, 0, 0)
 	st := &tabletv1.FullStatus{
-		Alias: &alias, Keyspace: proto.String("shop"), Shard: proto.String("0"), AgentVersion: proto.String("1.2.0"),
+		Alias: &alias, Keyspace: new("shop"), Shard: new("0"), AgentVersion: new("1.2.0"),
 		AgentStartedAt: timestamppb.New(s.Now.Add(-time.Hour)),
 		TakenAt:        timestamppb.New(s.Now), TopoType: &typ, OwnType: &typ, Term: proto.Uint64(Term),
-		PrimaryTerm: proto.Uint64(Term), TermPrimary: proto.String(Primary),
-		Fenced: proto.Bool(!primary), FenceReason: proto.String(""), PrimaryAlias: proto.String(Primary),
+		PrimaryTerm: proto.Uint64(Term), TermPrimary: new(Primary),
+		Fenced: new(!primary), FenceReason: new(""), PrimaryAlias: new(Primary),
 		Server: &tabletv1.ServerStatus{
-			Running: proto.Bool(true), Pid: proto.Uint32(100 + id), Responding: proto.Bool(true),
-			Starting: proto.Bool(false), Flavor: &s.Flavor, Version: proto.String(s.version()),
-			ServerId: &id, ServerUuid: proto.String(UUID(id)), ReadOnly: proto.Bool(!primary),
-			SuperReadOnly: proto.Bool(!primary), OfflineMode: proto.Bool(false),
-			Executed: &at, Purged: proto.String(""), BinlogPos: &at, ThreadsConnected: proto.Uint32(20),
+			Running: new(true), Pid: new(100 + id), Responding: new(true),
+			Starting: new(false), Flavor: &s.Flavor, Version: new(s.version()),
+			ServerId: &id, ServerUuid: new(UUID(id)), ReadOnly: new(!primary),
+			SuperReadOnly: new(!primary), OfflineMode: new(false),
+			Executed: &at, Purged: new(""), BinlogPos: &at, ThreadsConnected: proto.Uint32(20),
 			ThreadsRunning: proto.Uint32(2), UptimeSeconds: proto.Uint64(3600),
 			DiskFreeBytes: proto.Uint64(50 << 30), DiskTotalBytes: proto.Uint64(100 << 30),
-			DiskReadOnly: proto.Bool(false), StuckCommits: proto.Uint32(0),
-			LastError: proto.String(""), ProbeDuration: durationpb.New(time.Millisecond),
+			DiskReadOnly: new(false), StuckCommits: proto.Uint32(0),
+			LastError: new(""), ProbeDuration: durationpb.New(time.Millisecond),
 			DiskBlockedFor: durationpb.New(0), CommitBlockedFor: durationpb.New(0),
-			Stall: tabletv1.Stall_STALL_NONE.Enum(), DataDamaged: proto.Bool(false),
+			Stall: tabletv1.Stall_STALL_NONE.Enum(), DataDamaged: new(false),
 		},
-		Replication: &tabletv1.ReplicationStatus{Configured: proto.Bool(false), RequiredPosition: proto.String("")},
+		Replication: &tabletv1.ReplicationStatus{Configured: new(false), RequiredPosition: new("")},
 		SemiSync: &tabletv1.SemiSyncStatus{
-			Available: proto.Bool(true), SourceEnabled: proto.Bool(primary),
-			ReplicaEnabled: proto.Bool(!primary && alias != Reader),
-			ReplicaActive:  proto.Bool(!primary && alias != Reader), Clients: proto.Uint32(2),
-			WaitPoint: proto.String("AFTER_SYNC"), TimeoutMs: proto.Uint64(1<<32 - 1),
-			NoTx: proto.Uint64(0), YesTx: proto.Uint64(100), WaitNoReplica: proto.Bool(true), AckCount: proto.Uint32(1),
-			WaitingForAck: proto.Bool(false),
+			Available: new(true), SourceEnabled: new(primary),
+			ReplicaEnabled: new(!primary && alias != Reader),
+			ReplicaActive:  new(!primary && alias != Reader), Clients: proto.Uint32(2),
+			WaitPoint: new("AFTER_SYNC"), TimeoutMs: proto.Uint64(1<<32 - 1),
+			NoTx: proto.Uint64(0), YesTx: proto.Uint64(100), WaitNoReplica: new(true), AckCount: proto.Uint32(1),
+			WaitingForAck: new(false),
 		},
-		Redo: &tabletv1.RedoStatus{Undecided: proto.Uint32(0), Failing: proto.Uint32(0), LastError: proto.String("")},
-		Host: &tabletv1.HostStatus{BootId: proto.String("boot"), PausedFor: durationpb.New(0)},
+		Redo: &tabletv1.RedoStatus{Undecided: proto.Uint32(0), Failing: proto.Uint32(0), LastError: new("")},
+		Host: &tabletv1.HostStatus{BootId: new("boot"), PausedFor: durationpb.New(0)},
 		Lease: &tabletv1.LeaseStatus{
-			TopologyReachable: proto.Bool(true), Held: proto.Bool(primary), Term: proto.Uint64(Term),
+			TopologyReachable: new(true), Held: new(primary), Term: proto.Uint64(Term),
 			Left: durationpb.New(3 * time.Second),
 		},
 		Peers:       &tabletv1.Peers{},
@@ -144,16 +144,16 @@ func (s *Shard) status(alias string, id uint32, typ topov1.TabletType) *tabletv1
 	}
 	if !primary {
 		st.Replication = &tabletv1.ReplicationStatus{
-			Configured: proto.Bool(true), SourceHost: proto.String("10.0.0.1"), SourcePort: proto.Uint32(3306),
-			SourceUuid:     proto.String(UUID(1)),
-			SourceServerId: proto.Uint32(1), Receiver: proto.String("Yes"), Applier: proto.String("Yes"),
-			LastIoErrno: proto.Uint32(0), LastIoError: proto.String(""),
-			LastSqlErrno: proto.Uint32(0), LastSqlError: proto.String(""), Received: &at, Applied: &at,
-			AutoPosition: proto.Bool(true), Heartbeats: proto.Uint64(9),
+			Configured: new(true), SourceHost: new("10.0.0.1"), SourcePort: proto.Uint32(3306),
+			SourceUuid:     new(UUID(1)),
+			SourceServerId: proto.Uint32(1), Receiver: new("Yes"), Applier: new("Yes"),
+			LastIoErrno: proto.Uint32(0), LastIoError: new(""),
+			LastSqlErrno: proto.Uint32(0), LastSqlError: new(""), Received: &at, Applied: &at,
+			AutoPosition: new(true), Heartbeats: proto.Uint64(9),
 			LastHeartbeatAt: timestamppb.New(s.Now), HeartbeatPeriod: durationpb.New(500 * time.Millisecond),
-			SilentFor: durationpb.New(100 * time.Millisecond), KeptStopped: proto.Bool(false),
-			RequiredPosition: proto.String(""),
-			Delay:            durationpb.New(0), ApplierBlocked: proto.Bool(false), BlockedBy: new(""),
+			SilentFor: durationpb.New(100 * time.Millisecond), KeptStopped: new(false),
+			RequiredPosition: new(""),
+			Delay:            durationpb.New(0), ApplierBlocked: new(false), BlockedBy: new(""),
 		}
 		st.Lag = &tabletv1.LagStatus{
 			SecondsBehind: proto.Uint64(0), HeartbeatLag: durationpb.New(100 * time.Millisecond),

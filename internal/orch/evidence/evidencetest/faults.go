@@ -36,10 +36,10 @@ func (s *Shard) Disconnect(how LossKind, aliases ...string) {
 		r.SilentFor, r.LastHeartbeatAt = durationpb.New(4*time.Second), nil
 		switch how {
 		case LostRefused:
-			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Connecting"), proto.Uint32(errno.ConnectFailed),
-				proto.String(refusedText)
+			r.Receiver, r.LastIoErrno, r.LastIoError = new("Connecting"), proto.Uint32(errno.ConnectFailed),
+				new(refusedText)
 		case LostSilent:
-			r.Receiver = proto.String("Connecting")
+			r.Receiver = new("Connecting")
 		}
 		if p := s.peer(alias, Primary); p != nil && how == LostRefused {
 			p.Server = tabletv1.Contact_CONTACT_REFUSED.Enum()
@@ -72,7 +72,7 @@ func (s *Shard) setPeerContact(alias string, contact tabletv1.Contact) {
 func (s *Shard) Reconnect(aliases ...string) {
 	for _, alias := range aliases {
 		r := s.Status(alias).Replication
-		r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Yes"), proto.Uint32(0), proto.String("")
+		r.Receiver, r.LastIoErrno, r.LastIoError = new("Yes"), proto.Uint32(0), new("")
 		r.SilentFor, r.LastHeartbeatAt = durationpb.New(0), timestamppb.New(s.Now)
 		if p := s.peer(alias, Primary); p != nil {
 			p.Server = tabletv1.Contact_CONTACT_ANSWERS.Enum()
@@ -85,7 +85,7 @@ func (s *Shard) LeaveInPreviousTerm(aliases ...string) {
 	for _, alias := range aliases {
 		if st := s.Status(alias); st.Replication != nil {
 			st.PrimaryTerm, st.Replication.SourcePort, st.Replication.Receiver = proto.Uint64(Term-1), proto.Uint32(1),
-				proto.String("No")
+				new("No")
 		}
 	}
 }
@@ -98,10 +98,10 @@ func (s *Shard) KillServer(alias string) {
 	st := s.Status(alias)
 	lease := st.Lease
 	st.Server = &tabletv1.ServerStatus{
-		Running: proto.Bool(false), Responding: proto.Bool(false), Starting: proto.Bool(false),
+		Running: new(false), Responding: new(false), Starting: new(false),
 		DiskFreeBytes: st.Server.DiskFreeBytes, DiskTotalBytes: st.Server.DiskTotalBytes,
 		DiskReadOnly: st.Server.DiskReadOnly, DiskBlockedFor: st.Server.DiskBlockedFor, Stall: st.Server.Stall,
-		LastError: proto.String("the server died"), DataDamaged: proto.Bool(false),
+		LastError: new("the server died"), DataDamaged: new(false),
 	}
 	st.Replication, st.SemiSync, st.Lag, st.Redo, st.PrimaryTerm, st.Lease = nil, nil, nil, nil, nil, lease
 	s.Servers[alias] = s.contact(evidence.Refused)
@@ -154,7 +154,7 @@ func (s *Shard) ExpireLease() { s.Lease = fact.Known(evidence.Lease{Term: Term},
 func (s *Shard) Overload(alias string) {
 	st := s.Status(alias)
 	s.clearQueriedFields(st)
-	st.Server.Responding = proto.Bool(false)
+	st.Server.Responding = new(false)
 	st.Server.ProbeDuration, st.Server.CommitBlockedFor = durationpb.New(2*time.Second), durationpb.New(8*time.Second)
 }
 

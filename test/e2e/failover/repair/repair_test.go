@@ -153,10 +153,10 @@ func (s *shard) request(action analysis.Recovery, cause analysis.Code, tablet st
 	rec, _, err := s.topo.Shard(s.t.Context(), keyspace, name)
 	s.must(err)
 	spec := &orchv1.RecoverySpec{
-		Keyspace: proto.String(keyspace), Shard: proto.String(name), Term: rec.Term, Tablet: &tablet,
+		Keyspace: new(keyspace), Shard: new(name), Term: rec.Term, Tablet: &tablet,
 	}
 	if cause != "" {
-		spec.Cause = proto.String(string(cause))
+		spec.Cause = new(string(cause))
 	}
 	return run.Request{
 		ID: keyspace + ".repair", Kind: string(action), Title: "a test", Spec: spec,
@@ -312,15 +312,15 @@ func (s *shard) checkInvalidRequests() {
 		req    *tabletv1.SetSemiSyncRequest
 	}{
 		"source side on a replica": {b, &tabletv1.SetSemiSyncRequest{
-			Term: proto.Uint64(1), Source: proto.Bool(true),
+			Term: proto.Uint64(1), Source: new(true),
 		}},
 		"replica side on the primary": {a, &tabletv1.SetSemiSyncRequest{
-			Term: proto.Uint64(1), Replica: proto.Bool(true),
+			Term: proto.Uint64(1), Replica: new(true),
 		}},
 		"both sides at once": {a, &tabletv1.SetSemiSyncRequest{
-			Term: proto.Uint64(1), Source: proto.Bool(true), Replica: proto.Bool(false),
+			Term: proto.Uint64(1), Source: new(true), Replica: new(false),
 		}},
-		"no term": {a, &tabletv1.SetSemiSyncRequest{Source: proto.Bool(false)}},
+		"no term": {a, &tabletv1.SetSemiSyncRequest{Source: new(false)}},
 	} {
 		rec, _, err := s.topo.TabletByAlias(s.t.Context(), req.tablet)
 		s.must(err)
@@ -338,7 +338,7 @@ func (s *shard) repairStalePrimary() {
 	testenv.Require(s.t, testenv.Full)
 	s.tablets[a].store.partitioned.Store(true)
 	s.must(s.topo.UpdateShard(s.t.Context(), keyspace, name, func(rec *topov1.Shard) error {
-		rec.Term, rec.Primary = proto.Uint64(2), proto.String(b)
+		rec.Term, rec.Primary = proto.Uint64(2), new(b)
 		return nil
 	}))
 	s.waitFor("the finding", func() error {

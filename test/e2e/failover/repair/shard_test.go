@@ -178,10 +178,10 @@ func newShard(t *testing.T, flavorKind string) *shard {
 		})
 	}
 	s.must(s.topo.CreateKeyspace(t.Context(), &topov1.Keyspace{
-		Name: proto.String(keyspace), Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum(),
+		Name: new(keyspace), Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum(),
 	}))
 	s.must(s.topo.CreateShard(t.Context(), &topov1.Shard{
-		Keyspace: proto.String(keyspace), Name: proto.String(name), Serving: proto.Bool(true),
+		Keyspace: new(keyspace), Name: new(name), Serving: new(true),
 	}))
 	// Wait for the servers before naming a primary: an agent does not initialize an empty server
 	// for a term that has already started.
@@ -189,7 +189,7 @@ func newShard(t *testing.T, flavorKind string) *shard {
 		s.waitFor("the server of "+alias, func() error { return s.checkResponding(alias) })
 	}
 	s.must(s.topo.UpdateShard(t.Context(), keyspace, name, func(rec *topov1.Shard) error {
-		rec.Term, rec.Primary = proto.Uint64(1), proto.String(a)
+		rec.Term, rec.Primary = proto.Uint64(1), new(a)
 		return nil
 	}))
 	s.must(s.setType(a, topov1.TabletType_TABLET_TYPE_PRIMARY))

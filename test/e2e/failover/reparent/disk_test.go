@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	controlv1 "github.com/pelorusdb/pelorus/internal/api/controlv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -32,7 +31,7 @@ func TestTabletReturnsWithEmptyDisk(t *testing.T) {
 			t.Parallel()
 			fx := start(t, flavor)
 			_, err := fx.schema.CreateKeyspace(t.Context(), connect.NewRequest(&controlv1.CreateKeyspaceRequest{
-				Name: proto.String("shop"), Shards: []string{"0"},
+				Name: new("shop"), Shards: []string{"0"},
 				Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum(),
 			}))
 			must(t, err)
@@ -107,7 +106,7 @@ func TestTabletReturnsWithEmptyDisk(t *testing.T) {
 			})
 			fx.stopAgent(b)
 			must(t, topo.New(fx.store).UpdateShard(t.Context(), "shop", "0", func(s *topov1.Shard) error {
-				s.Primary, s.Term = proto.String(b), proto.Uint64(s.GetTerm()+1)
+				s.Primary, s.Term = new(b), new(s.GetTerm()+1)
 				return nil
 			}))
 			fx.startAgent(b)
@@ -128,7 +127,7 @@ func TestFailoverRejectsHalfRebuiltReplica(t *testing.T) {
 			t.Parallel()
 			fx := start(t, flavor)
 			_, err := fx.schema.CreateKeyspace(t.Context(), connect.NewRequest(&controlv1.CreateKeyspaceRequest{
-				Name: proto.String("shop"), Shards: []string{"0"}, Durability: topov1.Durability_DURABILITY_NONE.Enum(),
+				Name: new("shop"), Shards: []string{"0"}, Durability: topov1.Durability_DURABILITY_NONE.Enum(),
 			}))
 			must(t, err)
 			fx.initShard()
@@ -156,7 +155,7 @@ func TestFailoverRejectsHalfRebuiltReplica(t *testing.T) {
 			}
 			_, err = fx.shards.ReparentEmergency(t.Context(),
 				connect.NewRequest(&controlv1.ReparentEmergencyRequest{
-					Keyspace: proto.String("shop"), Name: proto.String("0"), Force: proto.Bool(true),
+					Keyspace: new("shop"), Name: new("0"), Force: new(true),
 				}))
 			must(t, err)
 			fx.await("a write after force", func() bool { return fx.exec(b, "REPLACE INTO t VALUES (3)") == nil })

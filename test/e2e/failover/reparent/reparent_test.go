@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/agent"
@@ -248,7 +247,7 @@ func TestInitAndReparent(t *testing.T) {
 			fx := start(t, flavor)
 			ctx := t.Context()
 			_, err := fx.schema.CreateKeyspace(ctx,
-				connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: []string{"0"}}))
+				connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: new("shop"), Shards: []string{"0"}}))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -277,7 +276,7 @@ func (fx *fixture) initShard() {
 	var last error
 	fx.await("shard initialization", func() bool {
 		resp, err := fx.shards.InitShard(ctx,
-			connect.NewRequest(&controlv1.InitShardRequest{Keyspace: proto.String("shop"), Name: proto.String("0")}))
+			connect.NewRequest(&controlv1.InitShardRequest{Keyspace: new("shop"), Name: new("0")}))
 		last = err
 		if err != nil {
 			return false
@@ -288,7 +287,7 @@ func (fx *fixture) initShard() {
 	fx.report("shard initialization", began, steps, last)
 	fx.await("a healthy shard", func() bool { return fx.isHealthy(a, 3) })
 	resp, err := fx.schema.ApplySchema(ctx, connect.NewRequest(&controlv1.ApplySchemaRequest{
-		Database: proto.String("shop"), Sql: proto.String("CREATE TABLE t (id INT PRIMARY KEY)"),
+		Database: new("shop"), Sql: new("CREATE TABLE t (id INT PRIMARY KEY)"),
 	}))
 	if err != nil || !resp.Msg.GetComplete() {
 		fx.t.Fatalf("schema: %v, %v", resp, err)
@@ -299,7 +298,7 @@ func (fx *fixture) planned(from, to string) {
 	fx.t.Helper()
 	began := time.Now()
 	resp, err := fx.shards.ReparentPlanned(fx.t.Context(), connect.NewRequest(&controlv1.ReparentPlannedRequest{
-		Keyspace: proto.String("shop"), Name: proto.String("0"), NewPrimary: &to,
+		Keyspace: new("shop"), Name: new("0"), NewPrimary: &to,
 	}))
 	var steps []*controlv1.Step
 	if err == nil {
@@ -324,7 +323,7 @@ func (fx *fixture) emergency(lost, to string) {
 	fx.killServer(lost)
 	began := time.Now()
 	resp, err := fx.shards.ReparentEmergency(fx.t.Context(), connect.NewRequest(&controlv1.ReparentEmergencyRequest{
-		Keyspace: proto.String("shop"), Name: proto.String("0"), NewPrimary: &to,
+		Keyspace: new("shop"), Name: new("0"), NewPrimary: &to,
 		Timeout: durationpb.New(time.Minute),
 	}))
 	var steps []*controlv1.Step
@@ -357,7 +356,7 @@ func (fx *fixture) emergencyWithCatchUp(lost, to, ahead string) {
 	<-written
 	resp, err := fx.shards.ReparentEmergency(ctx,
 		connect.NewRequest(&controlv1.ReparentEmergencyRequest{
-			Keyspace: proto.String("shop"), Name: proto.String("0"),
+			Keyspace: new("shop"), Name: new("0"),
 		}))
 	if err != nil {
 		fx.t.Fatal(err)
@@ -378,7 +377,7 @@ func TestBlockedNewPrimaryIsNotReplaced(t *testing.T) {
 			t.Parallel()
 			fx, ctx := start(t, flavor), t.Context()
 			_, err := fx.schema.CreateKeyspace(ctx,
-				connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: []string{"0"}}))
+				connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: new("shop"), Shards: []string{"0"}}))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -429,7 +428,7 @@ func TestEmptyFormerPrimary(t *testing.T) {
 			t.Parallel()
 			fx, ctx := start(t, flavor), t.Context()
 			_, err := fx.schema.CreateKeyspace(ctx, connect.NewRequest(&controlv1.CreateKeyspaceRequest{
-				Name: proto.String("shop"), Shards: []string{"0"},
+				Name: new("shop"), Shards: []string{"0"},
 				Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum(),
 			}))
 			if err != nil {
@@ -478,7 +477,7 @@ func TestFormerPrimaryRefetchesOwnTransactions(t *testing.T) {
 			t.Parallel()
 			fx, ctx := start(t, flavor), t.Context()
 			_, err := fx.schema.CreateKeyspace(ctx,
-				connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: []string{"0"}}))
+				connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: new("shop"), Shards: []string{"0"}}))
 			must(t, err)
 			fx.initShard()
 			id := func() string { return fx.queryValue(a, fx.creds.DBA, "", "SELECT @@GLOBAL.server_id") }
@@ -527,7 +526,7 @@ func TestFormerPrimaryRefetchesOwnTransactions(t *testing.T) {
 			fx.setType(a, topov1.TabletType_TABLET_TYPE_REPLICA)
 			fx.await("the planned reparent", func() bool { // its receiver must first reconnect with semi-sync
 				_, err := fx.shards.ReparentPlanned(ctx, connect.NewRequest(&controlv1.ReparentPlannedRequest{
-					Keyspace: proto.String("shop"), Name: proto.String("0"), NewPrimary: proto.String(a),
+					Keyspace: new("shop"), Name: new("0"), NewPrimary: new(a),
 				}))
 				return err == nil
 			})
@@ -569,7 +568,7 @@ func (fx *fixture) killTablet(alias string) {
 func (fx *fixture) tryEmergency() error {
 	_, err := fx.shards.ReparentEmergency(fx.t.Context(),
 		connect.NewRequest(&controlv1.ReparentEmergencyRequest{
-			Keyspace: proto.String("shop"), Name: proto.String("0"),
+			Keyspace: new("shop"), Name: new("0"),
 		}))
 	return err
 }

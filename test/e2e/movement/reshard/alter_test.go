@@ -8,8 +8,6 @@ import (
 	"sync"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
-
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
@@ -58,7 +56,7 @@ func TestCancelAfterConcurrentDDL(t *testing.T) {
 				w.stopAgent(highShard)
 				w.killServer(highShard)
 				_, err = r.Cancel(ctx, workflowID,
-					&reshardv1.CancelArgs{KeepData: proto.Bool(true), ForceUnreachable: proto.Bool(true)}, "a test")
+					&reshardv1.CancelArgs{KeepData: new(true), ForceUnreachable: new(true)}, "a test")
 				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_CANCELLED, err)
 			})
 			must(t, w.checkIndexes(lowShard))

@@ -176,7 +176,7 @@ func (b *bookshop) compareAnswers(db *sql.DB) {
 			"JSON_TYPE(JSON_EXTRACT(prefs, '$[0]')) FROM customer",
 		"SELECT JSON_TYPE(JSON_EXTRACT(detail, '$[0]')) FROM visit",
 	}
-	for _, name := range strings.Fields("country customer basket article message audit visit totals best") {
+	for name := range strings.FieldsSeq("country customer basket article message audit visit totals best") {
 		queries = append(queries, "SELECT * FROM "+name)
 	}
 	for who := 1; who <= 8; who++ {

@@ -24,7 +24,6 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/workload"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 )
 
 // feedEvent is one line of `pelorus changes` output.
@@ -262,7 +261,7 @@ func (fx *fixture) queryTablet(alias, query string) string {
 	dialer := discovery.NewDialer(fx.Node(certs.Control))
 	defer dialer.Close()
 	rows, err := dialer.Agent(res.Msg.GetTablet().GetTablet()).ExecuteSql(fx.t.Context(),
-		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: proto.String(query)}))
+		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new(query)}))
 	must(fx.t, err)
 	return string(rows.Msg.GetRows()[0].GetValues()[0].GetText())
 }
@@ -280,7 +279,7 @@ func (fx *fixture) waitShowContains(name, words string) {
 
 // primary returns the alias of a shard's primary.
 func (fx *fixture) primary(shard string) string {
-	for _, line := range strings.Split(fx.Pelorus("shard", "list"), "\n") {
+	for line := range strings.SplitSeq(fx.Pelorus("shard", "list"), "\n") {
 		if f := strings.Fields(line); len(f) > 2 && f[0] == shard {
 			return f[2]
 		}

@@ -14,8 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // edgeCase is a kind of table that other tools have copied incorrectly.
@@ -122,7 +120,7 @@ func TestCopyEdgeCaseTables(t *testing.T) {
 			_, rev, err := w.topo.VSchema(t.Context(), "shop")
 			must(t, err)
 			_, err = w.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{
-				Json: proto.String(`{"sharded": true, "vindexes": {"hash": {"type": "xxhash"}}, "tables": {
+				Json: new(`{"sharded": true, "vindexes": {"hash": {"type": "xxhash"}}, "tables": {
 				"item": {"column_vindexes": [{"column": "id", "name": "hash"}]}, "country": {"type": "reference"}, ` +
 					strings.Join(tables, ", ") + `}}`),
 			}, rev)

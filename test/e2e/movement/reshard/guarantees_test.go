@@ -224,7 +224,7 @@ func (w *workflowEnv) cancelDuringCopy() {
 			return err
 		}, func(ctx context.Context, r *run.Runner) {
 			req := w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard})
-			req.Spec.(*reshardv1.ReshardSpec).EarlyIndexes = proto.Bool(!keep)
+			req.Spec.(*reshardv1.ReshardSpec).EarlyIndexes = new(!keep)
 			_, err := r.Begin(ctx, req)
 			w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 			w.waitStream("rows are copied", func(s *tabletv1.StreamStatus) bool {
@@ -278,7 +278,7 @@ func (w *workflowEnv) register(shard string, kind topov1.TabletType, port int) s
 	p, err := shards.FindPrimary(w.t.Context(), w.topo, "shop", shard)
 	must(w.t, err)
 	t, n := proto.CloneOf(p.Tablet), uint32(port)
-	t.Alias, t.Uid, t.Type, t.AgentPort, t.MysqlPort = proto.String(fmt.Sprint("zone1-", n)), &n, kind.Enum(), &n, &n
+	t.Alias, t.Uid, t.Type, t.AgentPort, t.MysqlPort = new(fmt.Sprint("zone1-", n)), &n, kind.Enum(), &n, &n
 	must(w.t, w.topo.CreateTablet(w.t.Context(), t))
 	return t.GetAlias()
 }
@@ -293,7 +293,7 @@ func (laggingAgent) GetFullStatus(
 ) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
 	return connect.NewResponse(&tabletv1.GetFullStatusResponse{Status: &tabletv1.FullStatus{
 		Lag:         &tabletv1.LagStatus{HeartbeatLag: durationpb.New(time.Minute)},
-		Replication: &tabletv1.ReplicationStatus{Receiver: proto.String("Yes"), Applier: proto.String("Yes")},
+		Replication: &tabletv1.ReplicationStatus{Receiver: new("Yes"), Applier: new("Yes")},
 	}}), nil
 }
 
@@ -425,7 +425,7 @@ func (w *workflowEnv) switchWithObstacles() {
 		must(w.t, w.topo.DeleteTablet(ctx, alias))
 	}
 
-	w.mustOperate(movement.Complete, &reshardv1.CompleteArgs{RemoveShards: proto.Bool(true)})
+	w.mustOperate(movement.Complete, &reshardv1.CompleteArgs{RemoveShards: new(true)})
 	w.stopAgent(sourceShard)
 	w.startAgent(sourceShard)
 	w.await("the old agent listens", func() error { return dialAgent(w.agents[sourceShard].cfg.Listen) })
@@ -446,14 +446,14 @@ func TestMoveTablesKeepOptions(t *testing.T) {
 				return rec.GetJson()
 			}
 			w.create()
-			w.mustOperate(run.CancelOperation, &reshardv1.CancelArgs{KeepRoutingRules: proto.Bool(true)})
+			w.mustOperate(run.CancelOperation, &reshardv1.CancelArgs{KeepRoutingRules: new(true)})
 			w.wantRows(lowShard, listTablesSQL, "")
 			if !strings.Contains(rules(), "main.item") {
 				t.Errorf("the rules are %s", rules())
 			}
 			w.create()
 			w.switchOver()
-			rename := &reshardv1.CompleteArgs{KeepData: proto.Bool(true), RenameTables: proto.Bool(true)}
+			rename := &reshardv1.CompleteArgs{KeepData: new(true), RenameTables: new(true)}
 			must(t, w.sql(sourceShard, "CREATE TABLE _item_old (id INT)"))
 			if reason := w.operate(nil, movement.Complete, rename); !strings.Contains(reason, "_item_old") {
 				t.Errorf("rename to an existing table name returned %q", reason)

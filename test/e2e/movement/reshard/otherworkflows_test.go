@@ -7,8 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -103,17 +101,17 @@ func TestSweepOtherWorkflows(t *testing.T) {
 			sweep("verify", func() { w.deleteWorkflowRecord() },
 				begin(run.Request{
 					ID: workflowID, Kind: verify.Kind, Title: "test", By: "a test",
-					Spec: &reshardv1.VerifySpec{Keyspace: proto.String("shop")},
+					Spec: &reshardv1.VerifySpec{Keyspace: new("shop")},
 				}), w.verifyState)
 
 			t.Run("a feed ends when its shard stops serving without a cutover", func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 				defer cancel()
 				err := changefeed.Deps{Movement: deps, Agent: w.dialer.Changes}.Watch(ctx,
-					&controlv1.WatchChangesRequest{Database: proto.String(mainKeyspace)},
+					&controlv1.WatchChangesRequest{Database: new(mainKeyspace)},
 					func(*controlv1.WatchChangesResponse) error {
 						return w.topo.UpdateShard(ctx, mainKeyspace, sourceShard, func(s *topov1.Shard) error {
-							s.Serving = proto.Bool(false)
+							s.Serving = new(false)
 							return nil
 						})
 					})
@@ -128,16 +126,16 @@ func TestSweepOtherWorkflows(t *testing.T) {
 func (w *workflowEnv) resetVSchema() {
 	_, rev, err := w.topo.VSchema(w.t.Context(), "shop")
 	must(w.t, err)
-	_, err = w.topo.PutVSchema(w.t.Context(), "shop", &topov1.VSchema{Json: proto.String(otherWorkflowsVSchema)}, rev)
+	_, err = w.topo.PutVSchema(w.t.Context(), "shop", &topov1.VSchema{Json: new(otherWorkflowsVSchema)}, rev)
 	must(w.t, err)
 }
 
 // materializeRequest returns a request to materialize the item names into a table.
 func materializeRequest(name, into string, priority int32) run.Request {
 	return run.Request{ID: name, Kind: materialize.Kind, Title: "test", By: "a test", Spec: &reshardv1.MaterializeSpec{
-		Source: proto.String(mainKeyspace), Target: proto.String("shop"), SourceShards: []string{sourceShard},
+		Source: new(mainKeyspace), Target: new("shop"), SourceShards: []string{sourceShard},
 		TargetShards: []string{lowShard, highShard},
-		Query:        proto.String("SELECT id, UPPER(name) AS name FROM item"), Into: &into, Priority: &priority,
+		Query:        new("SELECT id, UPPER(name) AS name FROM item"), Into: &into, Priority: &priority,
 	}}
 }
 

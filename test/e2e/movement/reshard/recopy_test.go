@@ -17,8 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // TestRecopyBeforeSwitch corrupts rows on the targets. Verification must find them, and a switch
@@ -100,7 +98,7 @@ func TestMergeWithStaleStream(t *testing.T) {
 			_, rev, err := w.topo.VSchema(t.Context(), "shop")
 			must(t, err)
 			_, err = w.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{
-				Json: proto.String(`{"sharded": true, "vindexes": {"hash": {"type": "xxhash"}}, "tables": {
+				Json: new(`{"sharded": true, "vindexes": {"hash": {"type": "xxhash"}}, "tables": {
 				"item": {"column_vindexes": [{"column": "name", "name": "hash"}]}, "country": {"type": "reference"}}}`),
 			}, rev)
 			must(t, err)

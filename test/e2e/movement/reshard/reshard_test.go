@@ -124,7 +124,7 @@ func (fx *fixture) checkHistory() {
 // serving returns the serving shards of shop.
 func (fx *fixture) serving() []string {
 	var out []string
-	for _, line := range strings.Split(fx.Pelorus("shard", "list"), "\n") {
+	for line := range strings.SplitSeq(fx.Pelorus("shard", "list"), "\n") {
 		if f := strings.Fields(line); len(f) > 1 && f[1] == "true" && strings.HasPrefix(f[0], "shop/") {
 			out = append(out, strings.TrimPrefix(f[0], "shop/"))
 		}

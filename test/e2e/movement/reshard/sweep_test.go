@@ -99,7 +99,7 @@ func newWorkflowEnv(t *testing.T, flavor, source string) *workflowEnv {
 			}))
 	}
 	_, err := w.topo.PutVSchema(ctx, "shop", &topov1.VSchema{
-		Json: proto.String(`{"sharded": true, "vindexes": {"hash": {"type": "xxhash"}}, "tables": {
+		Json: new(`{"sharded": true, "vindexes": {"hash": {"type": "xxhash"}}, "tables": {
 		"item": {"column_vindexes": [{"column": "id", "name": "hash"}]}, "country": {"type": "reference"}}}`),
 	}, 0)
 	must(t, err)
@@ -110,8 +110,8 @@ func newWorkflowEnv(t *testing.T, flavor, source string) *workflowEnv {
 		alias := fmt.Sprintf("zone1-%d01", i+1)
 		must(t,
 			w.topo.CreateShard(ctx, &topov1.Shard{
-				Keyspace: proto.String(w.keyspace(shard)), Name: &shard,
-				Serving: proto.Bool(shard == sourceShard || source != "shop"), Term: proto.Uint64(0),
+				Keyspace: new(w.keyspace(shard)), Name: &shard,
+				Serving: new(shard == sourceShard || source != "shop"), Term: proto.Uint64(0),
 			}))
 		cfg := agent.DefaultConfig()
 		cfg.Alias, cfg.Keyspace, cfg.Shard, cfg.Dir = alias, w.keyspace(shard), shard, filepath.Join(dir, alias)
@@ -131,7 +131,7 @@ func newWorkflowEnv(t *testing.T, flavor, source string) *workflowEnv {
 			return nil
 		})
 		must(t, w.topo.UpdateShard(ctx, w.keyspace(shard), shard, func(rec *topov1.Shard) error {
-			rec.Term, rec.Primary = proto.Uint64(1), proto.String(fmt.Sprintf("zone1-%d01", i+1))
+			rec.Term, rec.Primary = proto.Uint64(1), new(fmt.Sprintf("zone1-%d01", i+1))
 			return nil
 		}))
 	}
@@ -446,19 +446,19 @@ func (w *workflowEnv) request(name string, from, to []string) run.Request {
 	if w.source != "shop" {
 		return run.Request{
 			ID: name, Kind: movetables.Kind, Title: "test", By: "a test", Spec: &reshardv1.MoveTablesSpec{
-				Source: proto.String(w.keyspace(from[0])), Target: proto.String(w.keyspace(to[0])), SourceShards: from,
+				Source: new(w.keyspace(from[0])), Target: new(w.keyspace(to[0])), SourceShards: from,
 				TargetShards: to, SourceKeyspace: new(w.keyspace(from[0])), TargetKeyspace: new(w.keyspace(to[0])),
 			},
 		}
 	}
 	return run.Request{
 		ID: name, Kind: reshard.Kind, Title: "test", By: "a test",
-		Spec: &reshardv1.ReshardSpec{Keyspace: proto.String("shop"), SourceShards: from, TargetShards: to},
+		Spec: &reshardv1.ReshardSpec{Keyspace: new("shop"), SourceShards: from, TargetShards: to},
 	}
 }
 
 // skipVerify returns switch arguments that skip verification, for tests that do not cover it.
-func skipVerify() *reshardv1.SwitchArgs { return &reshardv1.SwitchArgs{Unverified: proto.Bool(true)} }
+func skipVerify() *reshardv1.SwitchArgs { return &reshardv1.SwitchArgs{Unverified: new(true)} }
 
 // reset restores the initial state.
 func (w *workflowEnv) reset() {
@@ -609,7 +609,7 @@ func sweep(t *testing.T, source string, operations ...string) {
 			return err
 		}
 	}
-	rename := &reshardv1.CompleteArgs{KeepData: proto.Bool(true), RenameTables: proto.Bool(true)}
+	rename := &reshardv1.CompleteArgs{KeepData: new(true), RenameTables: new(true)}
 	// The full tier tests each operation on one randomly chosen flavor.
 	flavors := servers.Flavors()
 	offset := testenv.Rand(t, "flavor").IntN(len(flavors))
@@ -635,9 +635,9 @@ func sweep(t *testing.T, source string, operations ...string) {
 				}, dry(run.CancelOperation, nil)},
 				{"keep", func() { w.create(); w.tablesKept = true },
 					func(ctx context.Context, r *run.Runner) (string, error) {
-						_, err := r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{KeepData: proto.Bool(true)}, "a test")
+						_, err := r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{KeepData: new(true)}, "a test")
 						return workflowID, err
-					}, dry(run.CancelOperation, &reshardv1.CancelArgs{KeepData: proto.Bool(true)})},
+					}, dry(run.CancelOperation, &reshardv1.CancelArgs{KeepData: new(true)})},
 				{"switch", w.create, operate(movement.Switch, &reshardv1.SwitchArgs{}),
 					dry(movement.Switch, &reshardv1.SwitchArgs{})},
 				{"reverse", func() { w.create(); w.switchOver() }, operate(movement.Reverse, skipVerify()),

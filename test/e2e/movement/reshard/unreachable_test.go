@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -66,7 +65,7 @@ func TestCancelWithUnreachableTarget(t *testing.T) {
 						}
 						return errors.New("not reported yet")
 					})
-					_, err = r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{ForceUnreachable: proto.Bool(true)},
+					_, err = r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{ForceUnreachable: new(true)},
 						"a test")
 					w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_CANCELLED, err)
 					rec, err := r.Begin(ctx,
@@ -97,7 +96,7 @@ func TestCancelWithUnreachableTarget(t *testing.T) {
 				w.switchOver()
 				w.withRunner(func(ctx context.Context, r *run.Runner) {
 					_, err := r.Operate(ctx, workflowID, movement.Complete,
-						&reshardv1.CompleteArgs{RemoveShards: proto.Bool(source == "shop")}, "", 0)
+						&reshardv1.CompleteArgs{RemoveShards: new(source == "shop")}, "", 0)
 					w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_DONE, err)
 				})
 				if report := w.orphanReport(); report != "" {
@@ -147,7 +146,7 @@ func TestSourceLostAfterCutover(t *testing.T) {
 				}
 				switchTraffic := func(args *reshardv1.SwitchArgs) error {
 					_, err := service.SwitchTraffic(ctx,
-						connect.NewRequest(&controlv1.SwitchTrafficRequest{Id: proto.String(workflowID), Args: args}))
+						connect.NewRequest(&controlv1.SwitchTrafficRequest{Id: new(workflowID), Args: args}))
 					return err
 				}
 				must(t, switchTraffic(skipVerify()))
@@ -160,7 +159,7 @@ func TestSourceLostAfterCutover(t *testing.T) {
 					return err
 				})
 				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE,
-					switchTraffic(&reshardv1.SwitchArgs{ForceUnreachable: proto.Bool(true)}))
+					switchTraffic(&reshardv1.SwitchArgs{ForceUnreachable: new(true)}))
 				_, err := r.Operate(ctx, workflowID, movement.Reverse, skipVerify(), "", 0)
 				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 				rec, _, err := w.topo.Workflow(ctx, workflowID)
@@ -170,7 +169,7 @@ func TestSourceLostAfterCutover(t *testing.T) {
 						rec.GetStage(), rec.GetOperation().GetError(), err)
 				}
 				_, err = r.Operate(ctx, workflowID, movement.Complete,
-					&reshardv1.CompleteArgs{ForceUnreachable: proto.Bool(true)}, "", 0)
+					&reshardv1.CompleteArgs{ForceUnreachable: new(true)}, "", 0)
 				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_DONE, err)
 			})
 			w.startAgent(sourceShard)
@@ -201,7 +200,7 @@ func TestCancelAfterReads(t *testing.T) {
 					t.Errorf("the record of a target is %v (%v)", rec, err)
 				}
 				for range 2 {
-					_, err = r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{KeepData: proto.Bool(true)}, "a test")
+					_, err = r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{KeepData: new(true)}, "a test")
 					w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_CANCELLED, err)
 				}
 				if rec, _, err = w.topo.Shard(ctx, "shop", lowShard); err != nil || rec.GetReads() != nil {

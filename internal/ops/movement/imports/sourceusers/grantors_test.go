@@ -26,7 +26,7 @@ func TestCheckGrantors(t *testing.T) {
 		routines: []row{{"user": "routine", "host": "%", "db": "shop", "proc_priv": "Alter Routine,Grant"}},
 		roles:    []row{{"to_user": "member", "to_host": "%", "from_user": "role", "from_host": "%"}},
 	}
-	for _, user := range strings.Fields("pattern elsewhere ordinary renamer table routine member") {
+	for user := range strings.FieldsSeq("pattern elsewhere ordinary renamer table routine member") {
 		tables.users = append(tables.users, row{"user": user, "host": "%"})
 	}
 	report := fmt.Sprint(checkGrantors(tables, []string{"shop"}))
