@@ -43,8 +43,8 @@ func (b *fixture) inertTriggers(t *testing.T) {
 	const listing = " FROM information_schema.TRIGGERS g WHERE TRIGGER_SCHEMA = 'shop' AND TRIGGER_NAME = "
 	const labeled = "l: BEGIN SET NEW.n = 1; END l"
 	cases := map[string]string{
-		"SELECT *" + listing + "'n3'":                                                                  labeled,
-		"SELECT * FROM (SELECT g.*" + listing + "'n3') d":                                              labeled,
+		"SELECT *" + listing + "'n3'":                     labeled,
+		"SELECT * FROM (SELECT g.*" + listing + "'n3') d": labeled,
 		"SELECT * FROM information_schema.triggers WHERE action_statement LIKE 'l:%' ORDER BY created": labeled,
 		"SELECT * FROM information_schema.triggers JOIN information_schema.schemata ON " +
 			"schema_name = trigger_schema WHERE trigger_name = 'n3'": labeled,

@@ -2,6 +2,7 @@ package gen
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -166,7 +167,7 @@ func (g *Generator) test(e expr) string {
 	case n < 52 || enumerated(e):
 		return e.sql + g.oneOf(" = ", " = ", " <=> ") + g.operand(e.domain)
 	case n < 60:
-		return e.sql + g.maybe(40, " NOT") + " BETWEEN " + g.operand(e.domain) + " AND " + g.operand(e.domain)
+		return e.sql + g.maybe(40, " NOT") + " BETWEEN " + g.bounds(e.domain)
 	case n < 70 && e.kind == text:
 		return e.sql + " LIKE " + script.Parameter(pick(g.values, "'a%'", "'%b'", "'_'", "'%'"))
 	case n < 75:
@@ -174,6 +175,26 @@ func (g *Generator) test(e expr) string {
 	}
 	return e.sql + " " + g.comparator() + " " + g.operand(e.domain)
 }
+
+// bounds returns the two limits of a BETWEEN.
+func (g *Generator) bounds(d *domain) string {
+	low, high := g.operand(d), g.operand(d)
+	// Beside a number, MySQL compares a computed date and the other limit as doubles. A string then
+	// raises a warning, which fails a write only if its plan evaluates the condition.
+	isString := func(limit string) bool { return strings.Contains(limit, "'") }
+	if d.kind == temporal && isString(low) != isString(high) {
+		quote := func(limit string) string {
+			if isString(limit) {
+				return limit
+			}
+			return digits.ReplaceAllString(limit, "'$0'")
+		}
+		low, high = quote(low), quote(high)
+	}
+	return low + " AND " + high
+}
+
+var digits = regexp.MustCompile(`\d+`)
 
 // link compares a value of one scope with a value of another.
 func (g *Generator) link(left, right *scope) string {
