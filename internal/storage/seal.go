@@ -71,9 +71,9 @@ func newCodec(cfg Config) (*codec, error) {
 	return c, nil
 }
 
-// GenerateKey writes a new age identity to a file that must not exist.
+// GenerateKey writes a new post-quantum age identity to a file that must not exist.
 func GenerateKey(path string) error {
-	id, err := age.GenerateX25519Identity()
+	id, err := age.GenerateHybridIdentity()
 	if err != nil {
 		return err
 	}

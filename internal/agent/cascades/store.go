@@ -95,7 +95,7 @@ func (b *recordBuilder) encode() ([]byte, error) {
 	b.images = nil
 	b.last = nil
 	b.bytes = 0
-	return s2.Encode(nil, encoded), err
+	return s2.EncodeSnappy(nil, encoded), err
 }
 
 func (b *recordBuilder) writePart(encoded []byte) error {

@@ -13,7 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"filippo.io/age"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/hostv1"
@@ -159,7 +158,7 @@ func (h Host) addKeys(self *hostv1.Host) error {
 	path := h.secret(certs.Control, registryKeyFile)
 	key, err := hosts.ReadKey(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		if key, err = age.GenerateX25519Identity(); err == nil {
+		if key, err = hosts.GenerateKey(); err == nil {
 			err = writeFile(path, []byte(key.String()+"\n"), 0o640, h.readerOf(certs.Control))
 		}
 	}

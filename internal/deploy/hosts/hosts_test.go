@@ -35,7 +35,7 @@ func must(t testing.TB, err error) {
 
 // newHost returns dbN and its key for the registry.
 func newHost(t testing.TB, n int, roles ...string) (*hostv1.Host, *age.X25519Identity) {
-	identity, err := age.GenerateX25519Identity()
+	identity, err := GenerateKey()
 	must(t, err)
 	h := &hostv1.Host{
 		Name: new(fmt.Sprint("db", n)), Address: new(fmt.Sprint("10.0.0.", n)), Roles: roles,

@@ -15,7 +15,6 @@ import (
 	"strings"
 	"time"
 
-	"filippo.io/age"
 	"go.yaml.in/yaml/v4"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -181,7 +180,7 @@ func add(r *hostv1.Registry, claimed *hostv1.Host) error {
 	}
 	if Offers(h, certs.Control) {
 		h.Recipient = claimed.Recipient
-		if _, err := age.ParseX25519Recipient(h.GetRecipient()); err != nil {
+		if _, err := parseRecipient(h.GetRecipient()); err != nil {
 			return invalid("the key for the registry is malformed")
 		}
 	}

@@ -33,11 +33,25 @@ const (
 	maxConflicts    = 20
 )
 
+// The keys of the registry have age's classic type. A file cannot have recipients of both that and
+// the post-quantum type, so all control hosts would have to change their keys at once.
+
+// GenerateKey returns a new key with which a control host can read the registry.
+func GenerateKey() (*age.X25519Identity, error) {
+	//lint:ignore SA1019 see the comment above
+	return age.GenerateX25519Identity()
+}
+
+func parseRecipient(text string) (age.Recipient, error) {
+	//lint:ignore SA1019 see the comment above GenerateKey
+	return age.ParseX25519Recipient(text)
+}
+
 // Seal encrypts a registry for the hosts that have a seat.
 func Seal(r *hostv1.Registry) ([]byte, error) {
 	var recipients []age.Recipient
 	for _, h := range seated(r, hostv1.Seat_SEAT_CONTROL) {
-		recipient, err := age.ParseX25519Recipient(h.GetRecipient())
+		recipient, err := parseRecipient(h.GetRecipient())
 		if err != nil {
 			return nil, err
 		}

@@ -40,6 +40,7 @@ func canRead(t *testing.T, writer, reader *Ring, path string) bool {
 }
 
 func TestShardReadsOnlyItsOwnRows(t *testing.T) {
+	//lint:ignore SA1019 users can supply keys of the classic type
 	classic, err := age.GenerateX25519Identity()
 	must(t, err)
 	hybrid, err := age.GenerateHybridIdentity()
@@ -74,7 +75,7 @@ func TestShardReadsOnlyItsOwnRows(t *testing.T) {
 
 func FuzzParse(f *testing.F) {
 	f.Add([]byte("# scope: shop/-80\nAGE-SECRET-KEY-1\n"), "c/logs/shop/-80@7/1")
-	identity, err := age.GenerateX25519Identity()
+	identity, err := age.GenerateHybridIdentity()
 	must(f, err)
 	f.Add([]byte(identity.String()), "c/backups/a")
 	f.Fuzz(func(t *testing.T, text []byte, path string) {

@@ -93,7 +93,7 @@ func Ensure(ctx context.Context, live client.Client, cluster manifest.Cluster) (
 }
 
 func generate() (map[string][]byte, error) {
-	identity, err := age.GenerateX25519Identity()
+	identity, err := age.GenerateHybridIdentity()
 	if err != nil {
 		return nil, err
 	}
