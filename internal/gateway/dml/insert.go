@@ -32,6 +32,8 @@ type inserter struct {
 	// columns are those of the current batch: listed, and the ones that the gateway fills.
 	columns   []string
 	singleRow bool // the statement has one row and no query
+	// isDivided is true if the rows may go out in several statements, which share a transaction.
+	isDivided bool
 	// isTemporary is true if def has only the names and types of the columns.
 	isTemporary bool
 	// lockedKeys are the foreign keys whose parents writeChild has locked for that row.
@@ -85,6 +87,7 @@ func (r *run) insert(ctx context.Context, op *plan.Insert, sink exec.Sink) (wire
 	// These statements are known to need several queries. For any other, write begins a transaction
 	// only after it has seen the rows, so that a row for one shard costs one round trip.
 	severalQueries := op.Staged || op.Bulk != nil
+	ins.isDivided = severalQueries
 	// Otherwise a server gets the client's own values for the client's own columns.
 	reliesOnCatalog := severalQueries || op.Searches || op.ImpliesColumns
 	atomic := r.executor.Atomic
@@ -269,6 +272,7 @@ func (ins *inserter) write(ctx context.Context, rows []*insertRow) error {
 	}
 	// writeInOrder generates the values again, because a skipped row passes its value to the next.
 	ins.auto.rewind(start)
+	ins.isDivided = true
 	return ins.executor.Atomic(ctx, true, func() error { return ins.writeInOrder(ctx, rows) })
 }
 

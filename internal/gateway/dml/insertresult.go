@@ -91,6 +91,12 @@ func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, 
 		return false, errRepeatedHour()
 	}
 	parts := ins.divide(rows)
+	watchesID := ins.mustWatchInsertID(rows)
+	for i := 0; watchesID && i < len(parts); i++ {
+		if _, err := ins.selectID(ctx, parts[i].shard, "LAST_INSERT_ID(0)"); err != nil {
+			return false, err
+		}
+	}
 
 	// Statements that can wait for each other's rows visit the shards one at a time, so that they
 	// do not deadlock across shards. Plain inserts write all shards at once.
@@ -147,11 +153,19 @@ func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, 
 	}
 	if ins.lacksChangedCount() { // each row has its own response, in order
 		for _, part := range parts {
-			ins.noteInsertID(part.rows, part.ok)
+			ins.noteInsertID(part.rows, part.ok, true)
 		}
 	} else {
 		hasLastRow := func(part *shardInsert) bool { return part.rows[len(part.rows)-1] == rows[len(rows)-1] }
-		ins.noteInsertID(rows, parts[slices.IndexFunc(parts, hasLastRow)].ok)
+		last, mayHaveGenerated := parts[slices.IndexFunc(parts, hasLastRow)], true
+		if watchesID {
+			id, err := ins.selectID(ctx, last.shard, "LAST_INSERT_ID()")
+			if err != nil {
+				return false, err
+			}
+			mayHaveGenerated = id != 0
+		}
+		ins.noteInsertID(rows, last.ok, mayHaveGenerated)
 	}
 	allNew = ins.addResponses(parts)
 	for i := 0; allNew && i < len(parts); i++ {
@@ -160,6 +174,27 @@ func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, 
 		}
 	}
 	return allNew, ins.sendCopies(ctx, rows)
+}
+
+// mustWatchInsertID reports whether only the server's LAST_INSERT_ID() can show if it has generated
+// a value for one of rows. Otherwise the ID of a duplicate could take the place of a later row's.
+func (ins *inserter) mustWatchInsertID(rows []*insertRow) bool {
+	upsert := ins.op.Upsert
+	if upsert == nil || !upsert.HidesDuplicates || ins.firstID != 0 {
+		return false
+	}
+	// The call of a definer's procedure, which has no info string, makes this check itself.
+	return ins.isDivided && ins.session.HasInfoStrings() && slices.ContainsFunc(rows, ins.serverGenerates)
+}
+
+// selectID evaluates an expression on the transaction's connection to a shard.
+func (ins *inserter) selectID(ctx context.Context, shard exec.ShardRef, expr string) (id uint64, _ error) {
+	query := exec.Query{SQL: []byte("SELECT CAST(" + expr + " AS BINARY) LIMIT 1"), Lock: true, Internal: true}
+	err := exec.ForEachRow(ctx, ins.session, shard, query, func(row [][]byte) error {
+		id = parseID(row[0])
+		return nil
+	})
+	return id, err
 }
 
 // confirmInserted reports whether the rows of part that have generated values exist, after a
@@ -284,7 +319,7 @@ func (ins *inserter) sendCopies(ctx context.Context, rows []*insertRow) error {
 }
 
 // noteInsertID records the insert ID in response, which is that for the last of rows.
-func (ins *inserter) noteInsertID(rows []*insertRow, response wire.OK) {
+func (ins *inserter) noteInsertID(rows []*insertRow, response wire.OK, mayHaveGenerated bool) {
 	ins.lastID = response.InsertID
 	column := ins.def.AutoIncrement()
 	if column == nil {
@@ -295,7 +330,7 @@ func (ins *inserter) noteInsertID(rows []*insertRow, response wire.OK) {
 	serverGenerates := ins.auto == nil && slices.ContainsFunc(rows, func(row *insertRow) bool {
 		return row.values[at] == nil || string(row.values[at]) == "0"
 	})
-	if serverGenerates && !ins.onlyUpdated(uint64(len(rows)), response) {
+	if serverGenerates && mayHaveGenerated && !ins.onlyUpdated(uint64(len(rows)), response) {
 		ins.firstID = cmp.Or(ins.firstID, response.InsertID)
 	}
 	// A shard that skipped all its rows reports 0. A single server that has inserted any row of the

@@ -29,6 +29,8 @@ type Comparison struct {
 	Text   string     // that value, as a server prints it
 	// Within is the compared expression, or nil if that is the variable itself.
 	Within parse.Expr
+	// mayBeComputed is true if Column is also the alias of an expression in the statement.
+	mayBeComputed bool
 }
 
 // DependsOnLiteral reports whether the comparison can have another result if a literal replaces the
@@ -63,15 +65,26 @@ func (c Comparison) MayMeet(tables []*catalog.Table, matches func(*catalog.Type)
 	return namedMatches || !isNamed && anyMatches
 }
 
-// Meets is like MayMeet, but is false for a column that tables lack.
+// Meets is like MayMeet, but is true only if each column that the name may stand for matches.
 func (c Comparison) Meets(tables []*catalog.Table, matches func(*catalog.Type) bool) bool {
-	return slices.ContainsFunc(tables, func(table *catalog.Table) bool {
-		column := table.Column(c.Column)
-		if column == nil {
+	if c.mayBeComputed {
+		return false
+	}
+	isNamed := false
+	for _, table := range tables {
+		if table == nil && c.Table == "" {
 			return false
 		}
-		return (c.Table == "" || c.Table == table.Name) && matches(&column.Type)
-	})
+		column := table.Column(c.Column)
+		if column == nil || c.Table != "" && c.Table != table.Name {
+			continue
+		}
+		if !matches(&column.Type) {
+			return false
+		}
+		isNamed = true
+	}
+	return isNamed
 }
 
 // isAlikeBeside reports whether the variable and its literal are known to compare alike with a
@@ -205,10 +218,12 @@ const maxColumns = 16
 type aliases struct {
 	tables  map[string]string   // the table of each qualifier
 	columns map[string][]string // by alias in lower case; "" is any column
+	// computed has the aliases of other expressions than columns, in lower case.
+	computed map[string]bool
 }
 
 func aliasesOf(stmt parse.Node) aliases {
-	a := aliases{tables: map[string]string{}, columns: map[string][]string{}}
+	a := aliases{tables: map[string]string{}, columns: map[string][]string{}, computed: map[string]bool{}}
 	addColumn := func(alias parse.Ident, column string) {
 		if key := strings.ToLower(alias.Name); key != "" && !strings.EqualFold(key, column) {
 			a.columns[key] = append(a.columns[key], column)
@@ -225,6 +240,8 @@ func aliasesOf(stmt parse.Node) aliases {
 			for _, item := range x.Items {
 				if column, ok := semantics.Unparen(item.Expr).(*parse.ColumnRef); ok {
 					addColumn(item.Alias, column.Name.Name)
+				} else {
+					a.computed[strings.ToLower(item.Alias.Name)] = true
 				}
 			}
 		}
@@ -244,6 +261,7 @@ func aliasesOf(stmt parse.Node) aliases {
 // resolve returns the columns of tables that ref may stand for.
 func (a aliases) resolve(ref *parse.ColumnRef) []Comparison {
 	columns := []Comparison{{Column: ref.Name.Name, Table: a.tables[ref.Table.Name.Name]}}
+	columns[0].mayBeComputed = columns[0].Table == "" && a.computed[strings.ToLower(ref.Name.Name)]
 	for i := 0; i < len(columns) && len(columns) <= maxColumns; i++ {
 		for _, name := range a.columns[strings.ToLower(columns[i].Column)] {
 			if column := (Comparison{Column: name}); !slices.Contains(columns, column) {

@@ -1,6 +1,7 @@
 package stored
 
 import (
+	"bytes"
 	"math"
 	"regexp"
 	"slices"
@@ -64,22 +65,26 @@ func (r *Runner) comparedSQL(v comparedValue, sql string) (string, error) {
 			return sql, err
 		}
 	}
-	meets := func(matches func(*catalog.Type) bool) bool {
+	mayMeet := func(matches func(*catalog.Type) bool) bool {
 		return slices.ContainsFunc(v.comparisons, func(c rewrite.Comparison) bool {
 			choices, _ := resultsOf(c.Within)
 			return (c.Within == nil || choices != nil) && c.MayMeet(tables, matches)
 		})
 	}
 	// MySQL accepts such a day from a local variable in a filter, but from no other expression.
-	if !r.mariaDB && isPastEndOfMonth(v.data) && meets(hasDate) {
-		return "", refuse("a day after the end of its month that is compared with a date column")
+	if !r.mariaDB && isPastEndOfMonth(v.data) {
+		// Without its dashes, the value is more likely an ID or an amount.
+		hasDashes := bytes.Count(v.data, []byte("-")) >= 2
+		if v.meets(tables, hasDate) || hasDashes && mayMeet(hasDate) {
+			return "", refuse("a day after the end of its month that is compared with a date column")
+		}
 	}
 	// Beside a date, a YEAR is the start of that year and not a number.
 	if v.typ.Kind == value.KindYear {
 		switch {
 		case !r.mariaDB:
 			sql = "CAST(" + sql + " AS YEAR)"
-		case meets(isTemporal): // MariaDB has no such cast
+		case mayMeet(isTemporal): // MariaDB has no such cast
 			return "", refuse("a YEAR that is compared with a date or time column")
 		}
 	}
@@ -105,25 +110,30 @@ func (v comparedValue) isConvertedInFilter(tables []*catalog.Table) (bool, error
 	if !slices.ContainsFunc(props.FilterOperands(v.tree), isVariable) {
 		return false, nil
 	}
-	meets := func(matches func(*catalog.Type) bool) bool {
-		return slices.ContainsFunc(v.comparisons, func(c rewrite.Comparison) bool { return c.Meets(tables, matches) })
-	}
-	meetsLongNumber := meets(func(t *catalog.Type) bool { return t.Base == "bigint" || t.Kind == value.KindDecimal })
+	isLongNumber := func(t *catalog.Type) bool { return t.Base == "bigint" || t.Kind == value.KindDecimal }
+	meetsLongNumber := v.meets(tables, isLongNumber)
 	const exactIntegers = 1 << 53
 	number, _ := strconv.ParseFloat(string(v.data), 64) // 0 for other text
 	switch v.typ.Kind {
 	case value.KindTime:
-		if meets(hasDate) {
+		if v.meets(tables, hasDate) {
 			return false, refuse("a TIME variable that a filter compares with a date column")
 		}
 	case value.KindString, value.KindBytes: // the server rounds it to a double, and so finds other rows
-		if meetsLongNumber && math.Abs(number) >= exactIntegers {
+		if meetsLongNumber && math.Abs(number) >= exactIntegers && !math.IsInf(number, 0) {
 			return false, refuse("a string variable with a number beyond 2^53 that a filter compares with a number")
 		}
 	case value.KindFloat, value.KindDouble:
 		return meetsLongNumber, nil
 	}
 	return false, nil
+}
+
+// meets reports whether v is certain to be compared, as it is, with a column whose type matches.
+func (v comparedValue) meets(tables []*catalog.Table, matches func(*catalog.Type) bool) bool {
+	return slices.ContainsFunc(v.comparisons, func(c rewrite.Comparison) bool {
+		return c.Within == nil && c.Meets(tables, matches)
+	})
 }
 
 // lateDay matches the year, month and day of a text that names one of a month's last days. A time

@@ -53,14 +53,21 @@ func (ins *inserter) storeUnlessDuplicate(r *row) (isRefused bool, _ error) {
 	if err != nil {
 		return false, err
 	}
-	column := value.Ident(ins.def.Columns[ins.idleColumn()].Name)
+	idle := &ins.def.Columns[ins.idleColumn()]
+	column := value.Ident(idle.Name)
 	assignment, flag := column+" = "+column, ""
-	// Such a client gets the same count for a new row and for an unchanged one.
-	if ins.back.Class&pool.FoundRows != 0 {
+	// In these cases, the count can be the same for a new row and for an unchanged one.
+	if ins.back.Class&pool.FoundRows != 0 || idle.MayMiscountNull() {
 		if flag, err = ins.hide("0", "", ""); err != nil {
 			return false, err
 		}
 		assignment = fmt.Sprintf("%[1]s = IF(@%[2]s := 1, %[1]s, %[1]s)", column, value.Ident(flag))
+	}
+	// A row that the server takes for changed would get the current time.
+	for _, c := range ins.def.Columns {
+		if c.OnUpdate != "" && idle.MayMiscountNull() {
+			assignment += fmt.Sprintf(", %[1]s = %[1]s", value.Ident(c.Name))
+		}
 	}
 	ok, skippedFor, err := ins.insertStep(sql+" ON DUPLICATE KEY UPDATE "+assignment, r)
 	switch {
@@ -82,7 +89,8 @@ func (ins *inserter) idleColumn() int {
 		})
 		// These types pass through IF() unchanged.
 		passesUnchanged := isInteger(&c.Type) || c.Base == "varchar"
-		if passesUnchanged && !isIndexed && c.Generated == "" {
+		isAssignable := c.Generated == "" && !c.MayMiscountNull()
+		if passesUnchanged && !isIndexed && isAssignable {
 			return i
 		}
 	}

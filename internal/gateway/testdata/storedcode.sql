@@ -1425,3 +1425,45 @@ SET sql_mode = DEFAULT, character_set_client = latin1
 SET character_set_client = utf8mb4
 DROP TEMPORARY TABLE preset_brief, preset_listed, preset_timed
 @refused SELECT DEFAULT(k) FROM (SELECT n AS k, d FROM preset_joined) AS x JOIN preset ON preset.id = x.d
+
+@section NULL in a column with a default
+-- An upsert that assigns such a column to itself counts the row as inserted.
+CREATE TABLE nulls_log (k int, what varchar(20)) /*!999999 SHARD BY (k) */
+CREATE TABLE nulls (k int PRIMARY KEY, status varchar(10) DEFAULT 'new', v int) /*!999999 SHARD BY (k) */
+CREATE TRIGGER nulls_in AFTER INSERT ON nulls FOR EACH ROW INSERT INTO nulls_log VALUES (NEW.k + 3, 'insert')
+CREATE TRIGGER nulls_out AFTER DELETE ON nulls FOR EACH ROW INSERT INTO nulls_log VALUES (OLD.k + 3, 'delete')
+INSERT INTO nulls VALUES (1, NULL, 1), (4, NULL, 1)
+INSERT INTO nulls VALUES (1, 'a', 5) ON DUPLICATE KEY UPDATE v = v + 10
+REPLACE INTO nulls VALUES (4, 'b', 7)
+SELECT * FROM nulls ORDER BY k
+CREATE TABLE nulls_only (k int DEFAULT 1 UNIQUE, d double DEFAULT 2, at timestamp NOT NULL DEFAULT '2020-01-01' ON UPDATE CURRENT_TIMESTAMP)
+CREATE TRIGGER nulls_only_in AFTER INSERT ON nulls_only FOR EACH ROW INSERT INTO nulls_log VALUES (NEW.k, 'only')
+INSERT INTO nulls_only (k, d) VALUES (1, NULL)
+INSERT INTO nulls_only (k, d) VALUES (1, 5) ON DUPLICATE KEY UPDATE d = 6, at = at
+SELECT * FROM nulls_only
+SELECT * FROM nulls_log ORDER BY k, what
+
+@section values that only look like dates or long numbers
+CREATE TABLE lk (id bigint PRIMARY KEY, k int, dt datetime, de decimal(22,2)) /*!999999 SHARD BY (id) */
+CREATE TABLE lk_text (id varchar(40) PRIMARY KEY, other bigint, dt time) /*!999999 SHARD BY (id) */
+INSERT INTO lk VALUES (1, 1, '2024-01-01 10:00', 30000), (4, 2, '2024-01-02 08:00', 5)
+INSERT INTO lk_text VALUES ('12345678901234567890', 1, '10:00'), ('b', 4, '08:00')
+CREATE PROCEDURE lk_totals(x int) SELECT k, SUM(de) AS total FROM lk GROUP BY k HAVING total > x ORDER BY k
+CALL lk_totals(10230)
+CREATE PROCEDURE lk_find(x varchar(40), t time) SELECT other FROM lk_text WHERE id = x AND dt >= t AND other IN (SELECT id FROM lk)
+CALL lk_find('12345678901234567890', '09:00')
+CREATE PROCEDURE lk_times(t time) SELECT id FROM (SELECT id, TIME(dt) AS dt FROM lk) z WHERE z.dt >= t ORDER BY id
+CALL lk_times('09:00')
+
+@section insert ID of an unsharded table with NULL in a column with a default
+CREATE TABLE nu (id bigint AUTO_INCREMENT PRIMARY KEY, u int UNIQUE, n int DEFAULT 2)
+CREATE TABLE nu_keys (k int PRIMARY KEY) /*!999999 SHARD BY (k) */
+INSERT INTO nu (u, n) VALUES (1, NULL), (2, NULL)
+CREATE PROCEDURE nu_fill() BEGIN
+  START TRANSACTION;
+  INSERT INTO nu_keys VALUES (1), (2), (4);
+  INSERT INTO nu (u, n) SELECT k, NULL FROM nu_keys ORDER BY k ON DUPLICATE KEY UPDATE n = NULL;
+  SELECT u FROM nu WHERE id = LAST_INSERT_ID();
+  ROLLBACK;
+  END
+CALL nu_fill()

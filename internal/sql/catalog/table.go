@@ -65,6 +65,11 @@ type Column struct {
 	Invisible     bool   // omitted from * and from an INSERT without a column list
 }
 
+// MayMiscountNull reports whether a server may take a row for changed when NULL replaces NULL in
+// c. It compares the unused bytes of the two values, and those that it has read are the default's.
+// An upsert then counts the row as if it had inserted it.
+func (c *Column) MayMiscountNull() bool { return c.Nullable && c.Default != "" }
+
 // Index is an index of a table.
 type Index struct {
 	Name   string // "PRIMARY" for the primary key

@@ -351,6 +351,6 @@ func (ins *insertPlanner) mayResetNull(set parse.Assignment) bool {
 	name := ins.tableColumn(set.Column.Name.Name)
 	return slices.ContainsFunc(ins.def.Columns, func(c catalog.Column) bool {
 		mayBeAssigned := strings.EqualFold(c.Name, name) || len(ins.def.Triggers) > 0
-		return mayBeAssigned && c.Nullable && c.Default != ""
+		return mayBeAssigned && c.MayMiscountNull()
 	})
 }
