@@ -53,19 +53,25 @@ func (ins *inserter) storeUnlessDuplicate(r *row) (isRefused bool, _ error) {
 	if err != nil {
 		return false, err
 	}
-	idle := &ins.def.Columns[ins.idleColumn()]
+	countsFound := ins.back.Class&pool.FoundRows != 0
+	idle := ins.idleColumn(countsFound)
+	if idle == nil {
+		return false, refuse("an upsert or REPLACE in table " + ins.def.Name + ", which has no number or string column")
+	}
 	column := value.Ident(idle.Name)
 	assignment, flag := column+" = "+column, ""
 	// In these cases, the count can be the same for a new row and for an unchanged one.
-	if ins.back.Class&pool.FoundRows != 0 || idle.MayMiscountNull() {
+	if countsFound || idle.MayMiscountNull() {
 		if flag, err = ins.hide("0", "", ""); err != nil {
 			return false, err
 		}
 		assignment = fmt.Sprintf("%[1]s = IF(@%[2]s := 1, %[1]s, %[1]s)", column, value.Ident(flag))
 	}
 	// A row that the server takes for changed would get the current time.
+	isGenerated := func(c catalog.Column) bool { return c.Generated != "" }
+	maySeemChanged := idle.MayMiscountNull() || slices.ContainsFunc(ins.def.Columns, isGenerated)
 	for _, c := range ins.def.Columns {
-		if c.OnUpdate != "" && idle.MayMiscountNull() {
+		if c.OnUpdate != "" && maySeemChanged {
 			assignment += fmt.Sprintf(", %[1]s = %[1]s", value.Ident(c.Name))
 		}
 	}
@@ -73,28 +79,44 @@ func (ins *inserter) storeUnlessDuplicate(r *row) (isRefused bool, _ error) {
 	switch {
 	case err != nil || skippedFor != 0:
 		return false, err
-	case ok.Affected == 0, flag != "" && ins.vars.User()[flag] != "0":
+	// The count is 2 if a generated column of the existing row depends on the session's settings.
+	case ok.Affected != 1, flag != "" && ins.vars.User()[flag] != "0":
 		return true, nil
 	}
 	ins.affected++
 	return false, ins.finishRows([]*row{r}, ok.InsertID)
 }
 
-// idleColumn returns a column that can be assigned to itself, if possible one without an index.
-func (ins *inserter) idleColumn() int {
-	for i := range ins.def.Columns {
-		c := &ins.def.Columns[i]
-		isIndexed := slices.ContainsFunc(ins.def.Indexes, func(index catalog.Index) bool {
-			return slices.ContainsFunc(index.Parts, func(part catalog.IndexPart) bool { return part.Column == c.Name })
-		})
-		// These types pass through IF() unchanged.
-		passesUnchanged := isInteger(&c.Type) || c.Base == "varchar"
-		isAssignable := c.Generated == "" && !c.MayMiscountNull()
-		if passesUnchanged && !isIndexed && isAssignable {
-			return i
+// idleColumn returns the best column to assign to itself, or nil if none is safe. needsFlag is true
+// if the value must pass through IF(), as it also must if the server may miscount the column.
+func (ins *inserter) idleColumn(needsFlag bool) (best *catalog.Column) {
+	const unsafe = 3
+	costOf := func(c *catalog.Column) int {
+		// IF() would convert a TIMESTAMP to local time, and check a date or an ENUM again.
+		passesUnchanged := isInteger(&c.Type) ||
+			slices.Contains([]value.Kind{value.KindString, value.KindBytes, value.KindDecimal}, c.Kind)
+		isSafe := passesUnchanged || !needsFlag && !c.MayMiscountNull()
+		switch {
+		case c.Generated != "" || !isSafe:
+			return unsafe
+		case c.MayMiscountNull():
+			return 2
+		case ins.def.IsIndexed(c.Name), !isInteger(&c.Type) && c.Base != "varchar":
+			return 1
+		}
+		return 0
+	}
+	lowest := unsafe
+	consider := func(c *catalog.Column) {
+		if cost := costOf(c); cost < lowest {
+			best, lowest = c, cost
 		}
 	}
-	return ins.key[0]
+	consider(&ins.def.Columns[ins.key[0]]) // it is preferred to the columns of other indexes
+	for i := range ins.def.Columns {
+		consider(&ins.def.Columns[i])
+	}
+	return best
 }
 
 // isComputed reports whether a part of an index is an expression or a generated column.

@@ -68,7 +68,8 @@ func deleteFrom(writers []*writer, x *parse.DeleteStmt) error {
 		return err
 	}
 	s := selection{with: x.With, from: x.From, where: x.WhereSpan, orderBy: x.OrderBySpan, limit: x.Limit}
-	if isDone, err := writers[0].writeUnread("DELETE", s, x.Where, nil); isDone || err != nil {
+	s.condition = x.Where
+	if isDone, err := writers[0].writeUnread("DELETE", s, nil); isDone || err != nil {
 		return err
 	}
 	isFirst := true
@@ -192,11 +193,12 @@ func update(writers []*writer, x *parse.UpdateStmt) error {
 		return refuse("_rowid in an assignment that follows another")
 	}
 	s := selection{with: x.With, from: x.Tables, where: x.WhereSpan, orderBy: x.OrderBySpan, limit: x.Limit}
+	s.condition = x.Where
 	if slices.ContainsFunc(x.Set, hasGroupFunction) { // the query for the rows would accept it
 		const invalidGroupFunction = 1111
 		return raise(invalidGroupFunction, "Invalid use of group function")
 	}
-	if isDone, err := writers[0].writeUnread("UPDATE", s, x.Where, x.Set); isDone || err != nil {
+	if isDone, err := writers[0].writeUnread("UPDATE", s, x.Set); isDone || err != nil {
 		return err
 	}
 	changes := make([]change, len(writers))

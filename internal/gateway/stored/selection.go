@@ -20,6 +20,7 @@ type selection struct {
 	from           []parse.TableExpr
 	where, orderBy parse.Span
 	limit          *parse.Limit
+	condition      parse.Expr // of where; may be nil
 }
 
 func (s selection) isJoin() bool {
@@ -194,7 +195,8 @@ func (s selection) query(changes []change) ([]byte, error) {
 		}
 	}
 	from := parse.Span{Start: s.from[0].Range().Start, End: s.from[len(s.from)-1].Range().End}
-	pieces = append(pieces, " FROM ", from, " ", s.where, " ", s.orderBy)
+	pieces = append(pieces, " FROM ", from, " ")
+	pieces = append(append(pieces, s.filter(changes[0].writer)...), " ", s.orderBy)
 	// A server follows an index of its choice, which is most often the primary key.
 	if s.orderBy.End == s.orderBy.Start && keys != nil {
 		pieces = append(pieces, " ORDER BY "+strings.Join(keys, ", "))
@@ -210,6 +212,31 @@ func (s selection) query(changes []change) ([]byte, error) {
 	return w.bind(query, environment{}, true)
 }
 
+// filter returns the pieces of the query's WHERE clause; see props.Recheck.
+func (s selection) filter(w *writer) []any {
+	if s.condition == nil || s.isJoin() { // a server runs a write of a join like a query
+		return []any{s.where}
+	}
+	pieces := props.Recheck{
+		Table: w.def, Mode: w.back.Mode,
+		Column: func(name *parse.ColumnRef) *catalog.Column {
+			if variableAt(w.sql, name) != nil {
+				return nil
+			}
+			return w.def.Column(name.Name.Name)
+		},
+		IsInteger: func(parse.Expr) bool { return false },
+		Function: func(f *parse.FuncCall) *catalog.Routine {
+			if w.env.Props().ChangesState(f) {
+				return nil
+			}
+			database := cmp.Or(f.Schema.Name, w.back.Route.Scope.Database)
+			return w.back.Route.Snapshot().Catalog.Database(database).Function(f.Name)
+		},
+	}.Filter(s.condition)
+	return append([]any{"WHERE "}, pieces...)
+}
+
 // qualified returns a list of columns as the statement would name them.
 func (w *writer) qualified(columns []int) string {
 	names := make([]string, len(columns))
@@ -221,9 +248,7 @@ func (w *writer) qualified(columns []int) string {
 
 // writeUnread sends an UPDATE or DELETE as it is, if its text has the key of its only row and all
 // values that the triggers use. That spares the selection. isDone is false if that is still needed.
-func (w *writer) writeUnread(
-	event string, s selection, where parse.Expr, set []parse.Assignment,
-) (isDone bool, _ error) {
+func (w *writer) writeUnread(event string, s selection, set []parse.Assignment) (isDone bool, _ error) {
 	needsRowFirst := w.isKeyless || w.returned != nil || w.hasTriggers("BEFORE", event)
 	isSimple := !s.isJoin() && !w.ignores && !w.hasEffects()
 	// A merged view has an alias, which MariaDB's DELETE does not accept.
@@ -232,7 +257,7 @@ func (w *writer) writeUnread(
 	if needsRowFirst || needsSteps || lacksSyntax {
 		return false, nil
 	}
-	r, err := w.rowInText(event, where, set)
+	r, err := w.rowInText(event, s.condition, set)
 	if r == nil {
 		return false, err
 	}

@@ -1467,3 +1467,36 @@ CREATE PROCEDURE nu_fill() BEGIN
   ROLLBACK;
   END
 CALL nu_fill()
+
+@section a key that an index would round
+CREATE TABLE ro_log (k int, what varchar(20)) /*!999999 SHARD BY (k) */
+CREATE TABLE ro (k int PRIMARY KEY, v int, at datetime, n int, de decimal(5,1) DEFAULT 1.1, KEY (at), KEY (n), KEY (de)) /*!999999 SHARD BY (k) */
+INSERT INTO ro (k, v, at, n) VALUES (1, 0, '2020-01-01 10:00:00', 2), (4, 0, '2020-01-01 10:00:00', 2), (2, 0, NULL, 3)
+UPDATE ro SET v = v + 1 WHERE at = '2020-01-01 10:00:00.4'
+UPDATE ro SET v = v + 2 WHERE at = '2020-01-01 10:00:00.4' OR at IS NULL
+UPDATE ro SET v = v + 4 WHERE at = '2020-01-01 10:00:00.0'
+DELETE FROM ro WHERE at IN ('2020-01-01 10:00:00.4') ORDER BY k LIMIT 1
+UPDATE ro SET v = v + 16 WHERE de = 1.14
+UPDATE ro SET v = v + 32 WHERE n = 2.4
+UPDATE ro SET v = v + 64 WHERE (de, n) = (1.1, 2)
+INSERT INTO ro_log VALUES (1, ''), (2, ''), (4, '')
+DELETE FROM ro WHERE n = (SELECT AVG(k) FROM ro_log)
+CREATE TRIGGER ro_up AFTER UPDATE ON ro FOR EACH ROW INSERT INTO ro_log VALUES (NEW.k + 3, 'update')
+CREATE PROCEDURE ro_touch(t datetime(3)) UPDATE ro SET v = v + 8 WHERE at = t
+CALL ro_touch('2020-01-01 10:00:00.4')
+CALL ro_touch('2020-01-01 10:00:00')
+SELECT * FROM ro ORDER BY k
+
+@section an upsert whose probe changes the row
+CREATE TABLE pr_log (k int, what varchar(20)) /*!999999 SHARD BY (k) */
+@mysql CREATE TABLE pr_day (k int PRIMARY KEY, v int, at timestamp NULL, day date AS (DATE(at)) STORED) /*!999999 SHARD BY (k) */
+@mysql CREATE TRIGGER pr_day_in AFTER INSERT ON pr_day FOR EACH ROW INSERT INTO pr_log VALUES (NEW.k + 3, 'insert')
+@mysql SET time_zone = '+00:00'
+@mysql INSERT INTO pr_day (k, v, at) VALUES (1, 1, '2020-01-01 23:00')
+@mysql SET time_zone = '+05:00'
+@mysql INSERT INTO pr_day (k, v) VALUES (1, 1) ON DUPLICATE KEY UPDATE v = v + 1
+@mysql SET time_zone = DEFAULT
+CREATE TABLE pr_enum (e enum('a', 'b') DEFAULT 'a', k int DEFAULT 1 UNIQUE, v int DEFAULT 5) /*!999999 SHARD BY (k) */
+CREATE TRIGGER pr_enum_in AFTER INSERT ON pr_enum FOR EACH ROW INSERT INTO pr_log VALUES (NEW.k + 3, 'insert')
+INSERT IGNORE INTO pr_enum VALUES ('none', 1, NULL)
+INSERT INTO pr_enum (k) VALUES (1) ON DUPLICATE KEY UPDATE v = 7

@@ -256,6 +256,14 @@ func (t *Table) Column(name string) *Column {
 	return nil
 }
 
+// IsIndexed reports whether a column is any part of an index in which a server can look up a value.
+func (t *Table) IsIndexed(column string) bool {
+	isColumn := func(part IndexPart) bool { return strings.EqualFold(part.Column, column) }
+	return slices.ContainsFunc(t.Indexes, func(x Index) bool {
+		return x.Type != "FULLTEXT" && slices.ContainsFunc(x.Parts, isColumn)
+	})
+}
+
 // PrimaryKey returns the primary key, or nil.
 func (t *Table) PrimaryKey() *Index {
 	if t == nil || len(t.Indexes) == 0 || t.Indexes[0].Name != "PRIMARY" {

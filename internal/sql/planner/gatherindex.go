@@ -167,15 +167,6 @@ func differInClass(a, b semantics.Type) bool {
 	return a.Class != b.Class && a.Class != semantics.Unknown && b.Class != semantics.Unknown
 }
 
-// isIndexPart reports whether c is in an index of its table. A server can look up any part of it,
-// if the query fixes the parts before it.
-func isIndexPart(c *semantics.Column) bool {
-	isColumn := func(part catalog.IndexPart) bool { return strings.EqualFold(part.Column, c.Name) }
-	return c.Def != nil && slices.ContainsFunc(c.Source.Def.Indexes, func(x catalog.Index) bool {
-		return x.Type != "FULLTEXT" && slices.ContainsFunc(x.Parts, isColumn)
-	})
-}
-
 // indexes returns the index definitions of r's temporary table.
 func (g *gatherer) indexes(r *logical.Route, stored layout, tieBreaker string) (out []catalog.Index) {
 	primary := stored.primary
@@ -215,7 +206,9 @@ func (g *gatherer) indexes(r *logical.Route, stored layout, tieBreaker string) (
 		if !isLookedUp || startsIndex[c] || len(out) >= maxIndexes {
 			continue
 		}
-		if g.converting[c] && !isIndexPart(c) {
+		// A server can look up any part of an index, if the query fixes the parts before it.
+		isIndexed := c.Def != nil && c.Source.Def.IsIndexed(c.Name)
+		if g.converting[c] && !isIndexed {
 			continue
 		}
 		// Servers reject an index on a type such as JSON, or on CHAR(0).

@@ -331,7 +331,7 @@ func (m *modifier) query() *plan.Text {
 	}
 	query := new(plan.Text).AddClause("SELECT ", ", ", items).AddClause(" FROM ", ", ", from)
 	if where := m.Root.Block.Where; where != nil {
-		query.Add(plan.Wrap(" WHERE ", m.ed.compile(where.Range()), ""))
+		query.Add(plan.Wrap(" WHERE ", m.filter(where), ""))
 	}
 	query.AddClause(" ORDER BY ", ", ", order)
 	if m.Root.Limit != nil {
@@ -360,6 +360,50 @@ func (m *modifier) query() *plan.Text {
 		return plan.JoinTexts([]*plan.Text{m.ed.compile(m.Root.With.Span), query}, " ")
 	}
 	return query
+}
+
+// filter returns the condition of Select, with the terms that props.Recheck requires.
+func (m *modifier) filter(where parse.Expr) *plan.Text {
+	if len(m.Root.Block.Sources) > 1 { // a server runs such a write like a query
+		return m.ed.compile(where.Range())
+	}
+	env, unit := m.b.env, m.Root.Block.Unit
+	pieces := props.Recheck{
+		Table: m.targets[0].Def, Mode: env.Mode,
+		Column: func(name *parse.ColumnRef) *catalog.Column {
+			if c := baseColumn(m.ColumnOf(name)); c != nil {
+				return c.Def
+			}
+			return nil
+		},
+		IsInteger: func(e parse.Expr) bool {
+			inner, result := resultOf(unit, e)
+			// The plan also serves statements that have a fraction in place of an integer literal.
+			hasLiteral := false
+			parse.Walk(result, func(n parse.Node) bool {
+				_, isLiteral := n.(*parse.Literal)
+				hasLiteral = hasLiteral || isLiteral
+				return !hasLiteral
+			})
+			t := inner.TypeOf(result)
+			return t.Class == semantics.Exact && t.Scale == 0 && !hasLiteral
+		},
+		Function: func(f *parse.FuncCall) *catalog.Routine {
+			if env.Props().ChangesState(f) {
+				return nil
+			}
+			return env.Catalog.Database(cmp.Or(f.Schema.Name, env.Database)).Function(f.Name)
+		},
+	}.Filter(where)
+	text := new(plan.Text)
+	for _, piece := range pieces {
+		if span, isSpan := piece.(parse.Span); isSpan {
+			text.Add(m.ed.compile(span))
+		} else {
+			text.AddFixed(piece.(string))
+		}
+	}
+	return text
 }
 
 // order returns the sort keys of Select. If the order matters and no secondary index provides one,
