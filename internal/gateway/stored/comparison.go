@@ -57,7 +57,9 @@ func (r *Runner) comparedSQL(v comparedValue, sql string) (string, error) {
 		}
 		return c.DependsOnLiteral(tables)
 	})
-	if !dependsOnLiteral {
+	// A server would round such a literal to look it up, but never looks up a result that varies.
+	mayBeRounded := v.varies && v.typ.Kind != value.KindString && endsInFraction.Match(v.data)
+	if !dependsOnLiteral && !mayBeRounded {
 		return sql, nil
 	}
 	if !r.mariaDB {
@@ -135,6 +137,9 @@ func (v comparedValue) meets(tables []*catalog.Table, matches func(*catalog.Type
 		return c.Within == nil && c.Meets(tables, matches)
 	})
 }
+
+// endsInFraction matches a number or a time whose fraction is not zero.
+var endsInFraction = regexp.MustCompile(`\.\d*[1-9]\d*$`)
 
 // lateDay matches the year, month and day of a text that names one of a month's last days. A time
 // may follow.

@@ -93,8 +93,10 @@ func (ins *inserter) idleColumn(needsFlag bool) (best *catalog.Column) {
 	const unsafe = 3
 	costOf := func(c *catalog.Column) int {
 		// IF() would convert a TIMESTAMP to local time, and check a date or an ENUM again.
-		passesUnchanged := isInteger(&c.Type) ||
-			slices.Contains([]value.Kind{value.KindString, value.KindBytes, value.KindDecimal}, c.Kind)
+		passesUnchanged := slices.Contains([]value.Kind{
+			value.KindInt, value.KindUint, value.KindDecimal, value.KindFloat, value.KindDouble,
+			value.KindString, value.KindBytes,
+		}, c.Kind)
 		isSafe := passesUnchanged || !needsFlag && !c.MayMiscountNull()
 		switch {
 		case c.Generated != "" || !isSafe:

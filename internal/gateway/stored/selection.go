@@ -225,7 +225,7 @@ func (s selection) filter(w *writer) []any {
 			}
 			return w.def.Column(name.Name.Name)
 		},
-		IsInteger: func(parse.Expr) bool { return false },
+		TableNamed: w.tableNamed,
 		Function: func(f *parse.FuncCall) *catalog.Routine {
 			if w.env.Props().ChangesState(f) {
 				return nil

@@ -367,7 +367,7 @@ func (m *modifier) filter(where parse.Expr) *plan.Text {
 	if len(m.Root.Block.Sources) > 1 { // a server runs such a write like a query
 		return m.ed.compile(where.Range())
 	}
-	env, unit := m.b.env, m.Root.Block.Unit
+	env := m.b.env
 	pieces := props.Recheck{
 		Table: m.targets[0].Def, Mode: env.Mode,
 		Column: func(name *parse.ColumnRef) *catalog.Column {
@@ -376,17 +376,8 @@ func (m *modifier) filter(where parse.Expr) *plan.Text {
 			}
 			return nil
 		},
-		IsInteger: func(e parse.Expr) bool {
-			inner, result := resultOf(unit, e)
-			// The plan also serves statements that have a fraction in place of an integer literal.
-			hasLiteral := false
-			parse.Walk(result, func(n parse.Node) bool {
-				_, isLiteral := n.(*parse.Literal)
-				hasLiteral = hasLiteral || isLiteral
-				return !hasLiteral
-			})
-			t := inner.TypeOf(result)
-			return t.Class == semantics.Exact && t.Scale == 0 && !hasLiteral
+		TableNamed: func(name parse.TableName) *catalog.Table {
+			return env.Catalog.Table(cmp.Or(name.Schema.Name, env.Database), name.Name.Name)
 		},
 		Function: func(f *parse.FuncCall) *catalog.Routine {
 			if env.Props().ChangesState(f) {

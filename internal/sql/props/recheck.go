@@ -20,46 +20,75 @@ type Recheck struct {
 	Mode  parse.Mode
 	// Column returns the column of Table that a name stands for, or nil, as for a variable.
 	Column func(*parse.ColumnRef) *catalog.Column
-	// IsInteger reports whether an expression is known to have an integer type.
-	IsInteger func(parse.Expr) bool
+	// TableNamed returns the definition of a table or a view, or nil.
+	TableNamed func(parse.TableName) *catalog.Table
 	// Function returns the definition of a stored function, or nil.
 	Function func(*parse.FuncCall) *catalog.Routine
 }
 
 // Filter returns the query's condition for where. Each piece is a string, or a parse.Span of the
 // statement.
-func (r Recheck) Filter(where parse.Expr) []any {
-	var checks []any
-	for _, term := range Conjuncts(where) {
-		if check, isNeeded := r.check(term); isNeeded && r.isRepeatable(term) {
-			checks = slices.Concat(checks, []any{" AND ("}, check, []any{") IS TRUE"})
+func (r Recheck) Filter(where parse.Expr) (pieces []any) {
+	isChanged := false
+	for i, term := range Conjuncts(where) {
+		if i > 0 {
+			pieces = append(pieces, " AND ")
 		}
-	}
-	if checks == nil {
-		return []any{where.Range()}
-	}
-	return append([]any{"(", where.Range(), ")"}, checks...)
-}
-
-// check returns the pieces that repeat a condition, and whether a lookup for it can find rows that
-// do not satisfy it.
-func (r Recheck) check(condition parse.Expr) (pieces []any, isNeeded bool) {
-	if x, ok := semantics.Unparen(condition).(*parse.Binary); ok && (x.Op == "AND" || x.Op == "OR") {
-		left, needsLeft := r.check(x.Left)
-		right, needsRight := r.check(x.Right)
-		return slices.Concat([]any{"("}, left, []any{") " + x.Op + " ("}, right, []any{")"}), needsLeft || needsRight
-	}
-	pieces = []any{condition.Range()}
-	for _, pair := range equalities(condition) {
-		column := r.roundingColumn(pair[0], pair[1])
-		if column == nil {
+		pieces = append(pieces, "(", term.Range(), ")")
+		check, isNeeded := r.appendCheck(nil, term)
+		switch {
+		case !isNeeded:
+			continue
+		case r.isRepeatable(term):
+			pieces = append(append(append(pieces, " AND ("), check...), ") IS TRUE")
+		case len(tablesIn(term)) > 0: // in this form, the term cannot be used for a lookup
+			pieces = append(pieces, " IS TRUE")
+		default: // it is no constant, so a server does not look it up either
 			continue
 		}
-		isNeeded = true
-		// MariaDB replaces such a column with the key in the repeated condition, but not in a call.
-		isInteger := slices.Contains([]value.Kind{value.KindInt, value.KindUint, value.KindBit}, column.Kind)
-		if r.Mode.MariaDB && !isInteger {
+		isChanged = true
+	}
+	if !isChanged {
+		return []any{where.Range()}
+	}
+	return pieces
+}
+
+// appendCheck appends the pieces that repeat a condition. isNeeded is true if a lookup for the
+// condition can find rows that do not satisfy it.
+func (r Recheck) appendCheck(pieces []any, condition parse.Expr) (_ []any, isNeeded bool) {
+	// The client's own parentheses are enough, and more could exceed the parser's limit on nesting.
+	switch x := condition.(type) {
+	case *parse.Paren:
+		pieces, isNeeded = r.appendCheck(append(pieces, "("), x.Expr)
+		return append(pieces, ")"), isNeeded
+	case *parse.Binary:
+		if x.Op == "AND" || x.Op == "OR" {
+			var needsLeft, needsRight bool
+			pieces, needsLeft = r.appendCheck(pieces, x.Left)
+			pieces, needsRight = r.appendCheck(append(pieces, " "+x.Op+" "), x.Right)
+			return pieces, needsLeft || needsRight
+		}
+	}
+	// MariaDB replaces a date or a DECIMAL with the key in the repetition, except inside a call.
+	isReplaced := func(c *catalog.Column) bool {
+		return r.Mode.MariaDB && !slices.Contains([]value.Kind{value.KindInt, value.KindUint, value.KindBit}, c.Kind)
+	}
+	pieces = append(pieces, condition.Range())
+	for _, pair := range equalities(condition) {
+		column := r.roundingColumn(pair[0], pair[1])
+		isNeeded = isNeeded || column != nil
+		if column != nil && isReplaced(column) {
 			pieces = append(pieces, " AND (COALESCE(", pair[0].Range(), ") <> (", pair[1].Range(), ")) IS NOT TRUE")
+		}
+	}
+	// A server takes a range with equal limits for an equality.
+	if x, ok := condition.(*parse.Between); ok && !x.Not {
+		column := r.roundingColumn(x.Expr, x.Low)
+		isNeeded = column != nil
+		if isNeeded && isReplaced(column) {
+			pieces = append(pieces, " AND (COALESCE(", x.Expr.Range(), ") < (", x.Low.Range(), ") OR COALESCE(",
+				x.Expr.Range(), ") > (", x.High.Range(), ")) IS NOT TRUE")
 		}
 	}
 	return pieces, isNeeded
@@ -88,6 +117,13 @@ func equalities(condition parse.Expr) (pairs [][2]parse.Expr) {
 		if len(x.List) == 1 && !x.Not {
 			add(x.Expr, x.List[0])
 		}
+	case *parse.Unary:
+		if negated, ok := semantics.Unparen(x.Expr).(*parse.Binary); ok && negated.Op == "<>" {
+			if x.Op == "NOT" || x.Op == "!" {
+				add(negated.Left, negated.Right)
+				add(negated.Right, negated.Left)
+			}
+		}
 	case *parse.Binary:
 		if x.Op == "=" || x.Op == "<=>" {
 			add(x.Left, x.Right)
@@ -108,8 +144,9 @@ func (r Recheck) roundingColumn(e, key parse.Expr) *catalog.Column {
 	if column == nil || !r.Table.IsIndexed(column.Name) {
 		return nil
 	}
-	if _, isSubquery := semantics.Unparen(key).(*parse.Subquery); isSubquery && r.Mode.MariaDB {
-		return nil // its writes round that too
+	// MariaDB's writes round the result of a subquery too.
+	if sub, ok := semantics.Unparen(key).(*parse.Subquery); ok && (r.Mode.MariaDB || r.fits(sub, column)) {
+		return nil
 	}
 	mayRound := false
 	switch column.Kind {
@@ -120,7 +157,7 @@ func (r Recheck) roundingColumn(e, key parse.Expr) *catalog.Column {
 	case value.KindInt, value.KindUint, value.KindDecimal:
 		// MySQL compares a literal exactly. MariaDB does so for the one row of a unique key.
 		isExact := isLiteral(key) && (!r.Mode.MariaDB || r.isUnique(column))
-		mayRound = !isExact && !r.IsInteger(key)
+		mayRound = !isExact
 	}
 	if !mayRound {
 		return nil
@@ -146,10 +183,43 @@ func (r Recheck) isUnique(c *catalog.Column) bool {
 	})
 }
 
-// isRepeatable reports whether a second evaluation of term has the same result and no effect. Any
-// other term is no constant, so a server does not use it for a lookup either.
+// fits reports whether a subquery returns a value of a column that needs no rounding to become one
+// of c, as in (SELECT MAX(id) FROM t).
+func (r Recheck) fits(sub *parse.Subquery, c *catalog.Column) bool {
+	query, isSimple := sub.Query.(*parse.SelectStmt)
+	if !isSimple || len(query.Items) != 1 {
+		return false
+	}
+	item := query.Items[0].Expr
+	if call, ok := item.(*parse.FuncCall); ok && len(call.Args) == 1 {
+		if call.Name == "MIN" || call.Name == "MAX" {
+			item = call.Args[0]
+		}
+	}
+	name, isColumn := item.(*parse.ColumnRef)
+	if !isColumn || len(query.From) != 1 {
+		return false
+	}
+	ref, isTable := query.From[0].(*parse.TableRef)
+	if !isTable {
+		return false
+	}
+	source := r.TableNamed(ref.Table).Column(name.Name.Name)
+	if source == nil {
+		return false
+	}
+	isInteger := func(c *catalog.Column) bool { return c.Kind == value.KindInt || c.Kind == value.KindUint }
+	areIntegers := isInteger(source) && isInteger(c)
+	return areIntegers || source.Kind == c.Kind && source.Scale <= c.Scale
+}
+
+// isRepeatable reports whether a second evaluation of term has the same result and no effect.
 func (r Recheck) isRepeatable(term parse.Expr) bool {
-	isRepeatable := true
+	// A view or a WITH query can hide a call of RAND().
+	isRepeatable := !slices.ContainsFunc(tablesIn(term), func(name parse.TableName) bool {
+		def := r.TableNamed(name)
+		return def == nil || def.View != nil
+	})
 	parse.Walk(term, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.Binary:
@@ -165,4 +235,15 @@ func (r Recheck) isRepeatable(term parse.Expr) bool {
 		return isRepeatable
 	})
 	return isRepeatable
+}
+
+// tablesIn returns the names that the subqueries of e read.
+func tablesIn(e parse.Expr) (names []parse.TableName) {
+	parse.Walk(e, func(n parse.Node) bool {
+		if ref, ok := n.(*parse.TableRef); ok {
+			names = append(names, ref.Table)
+		}
+		return true
+	})
+	return names
 }
