@@ -16,8 +16,9 @@ type column struct {
 	*domain
 	typ                          string // empty in a derived table
 	notNull, optional, generated bool   // an INSERT may omit an optional column
-	sharding                     bool   // a vindex maps it
-	indexed                      bool   // it is in a key that may have a global index
+	hasDefault                   bool
+	sharding                     bool // a vindex maps it
+	indexed                      bool // it is in a key that may have a global index
 }
 
 // routes reports whether a condition on the column can select shards.
@@ -108,7 +109,8 @@ func (g *Generator) createTable(name string, key *domain) *table {
 			line = c.name + " " + c.typ + " NOT NULL"
 		}
 		if c.indexable() && g.chance(30) {
-			line, c.optional = line+" DEFAULT "+d.values[1], true
+			line += " DEFAULT " + d.values[1]
+			c.optional, c.hasDefault = true, true
 		}
 		t.columns, lines = append(t.columns, c), append(lines, line)
 	}

@@ -166,7 +166,11 @@ func (g *Generator) insert(t *table) string {
 				} else if g.mariaDB && !c.notNull && value == script.Parameter("NULL") {
 					value = t.name + "." + c.name
 				}
-				return c.name + " = " + g.oneOf("VALUES("+t.name+"."+c.name+")", value)
+				inserted := "VALUES(" + t.name + "." + c.name + ")"
+				if !c.notNull && c.hasDefault { // a server miscounts the row if NULL replaces NULL
+					inserted = script.Parameter(c.values[0])
+				}
+				return c.name + " = " + g.oneOf(inserted, value)
 			}))
 	}
 	return sql + g.returning(t)
