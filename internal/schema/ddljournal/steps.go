@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -583,6 +584,25 @@ func (j *job) runFirst(ctx context.Context, w *run.Work, t *target) error {
 		return fmt.Errorf("%w: shard %s: %s", errStale, t.shard, err.Error())
 	}
 	return err
+}
+
+// EditedTables returns the tables of a database whose entries in the vschema a DDL workflow has yet
+// to change, if it is open. The shards run a statement first, so such a table may exist already.
+func EditedTables(w *workflowv1.Workflow, database string) (names []string, _ error) {
+	data, isPlanned := workflow.Facts(w.GetFacts()).Data(factPlan)
+	if !isPlanned {
+		return nil, nil
+	}
+	var p plan
+	if err := json.Unmarshal(data, &p); err != nil {
+		return nil, fmt.Errorf("read the plan of %s: %w", w.GetId(), err)
+	}
+	for _, e := range p.Edits {
+		if e.Database == database {
+			names = slices.AppendSeq(names, maps.Keys(e.Tables))
+		}
+	}
+	return names, nil
 }
 
 // MayAffect reports whether a DDL workflow may define stored code or a view, or change a table of

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
+	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -60,6 +61,12 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	found := []error{j.OnPrimary(ctx, m.GetSources()[0], func(_ *shards.Primary, conn *client.Conn) error {
 		return errors.Join(addTables(ctx, conn, db, m), j.CheckStrayTables(ctx, conn, db.DBName))
 	})}
+	// A table that is left out joins later, if it turns out to be unsharded.
+	isSettled, err := j.settledTables(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	m.Tables = slices.DeleteFunc(m.Tables, func(t *reshardv1.MovedTable) bool { return !isSettled(t.GetName()) })
 	names := movement.TableNames(m)
 	if len(names) > MaxTables {
 		found = append(found, preflight.Obstacle("database "+db.Name,
@@ -69,6 +76,31 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	found = append(found, j.CheckTablets(ctx, primaries[:1], primaries[1:]))
 	found = append(found, j.checkTarget(ctx, db, m), j.PlanSchema(ctx, m), j.checkTies(ctx, db, m))
 	return m, preflight.Report(found...)
+}
+
+// settledTables returns a function that is like moves, but false for a table whose DDL is still
+// running. A new or renamed sharded table exists before its entry in the vschema, and so looks
+// unsharded. A stream would copy its rows to a shard that serves them, where they would appear
+// twice. The caller must have seen the table on the source before this call.
+func (j *job) settledTables(ctx context.Context, db *movement.Database) (func(table string) bool, error) {
+	if !db.Spread {
+		return func(table string) bool { return moves(db, table) }, nil
+	}
+	open, err := j.Topo.OpenDDL(ctx, db.Keyspace, "")
+	if err != nil {
+		return nil, err
+	}
+	var edited []string
+	for _, entry := range open {
+		names, err := ddljournal.EditedTables(entry.Record, db.Name)
+		if err != nil {
+			return nil, err
+		}
+		edited = append(edited, names...)
+	}
+	// Any statement that has ended by now has stored its entries.
+	current, err := j.database(ctx)
+	return func(table string) bool { return !slices.Contains(edited, table) && moves(current, table) }, err
 }
 
 // addTables gives m its tables. They need no placements, because there is one source and one
@@ -196,6 +228,17 @@ func (j *job) Admit(
 	}
 	if !joins || !j.spec.GetSpread() {
 		return nil
+	}
+	db, err := j.database(ctx)
+	if err != nil {
+		return err
+	}
+	isSettled, err := j.settledTables(ctx, db)
+	if err != nil {
+		return err
+	}
+	if !isSettled(t.GetName()) {
+		return run.Refused("DDL is still giving it its placement")
 	}
 	// CREATE TABLE reaches the home first, and would fail on a shard where the workflow was faster.
 	e := m.GetTargets()[0]
