@@ -1,11 +1,14 @@
 package databases
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
@@ -28,6 +31,7 @@ func TestClaims(t *testing.T) {
 			fx.run("statements", testConcurrentStatements)
 			fx.run("revert windows", testRevertWindows)
 			fx.run("database move", testClaimsOfMove)
+			fx.run("sharded table during a move", testShardedTableDuringMove)
 			fx.run("tables", testClaimsOfTables)
 			fx.run("reshard", testClaimsOfReshard)
 		})
@@ -117,6 +121,55 @@ func testClaimsOfMove(fx *fixture) {
 	o.run("workflow switch-traffic --wait " + id)
 	o.run("workflow complete --wait " + id)
 	root.want("SELECT id FROM moved.late", "1")
+}
+
+// testShardedTableDuringMove pauses a gateway that has created a sharded table on the shards, but
+// has not stored its entry in the vschema yet. A move must not take it for an unsharded table,
+// whose rows it would copy to a shard that serves them.
+func testShardedTableDuringMove(fx *fixture) {
+	o, root, creator := fx.operator(), fx.root(), fx.root()
+	root.createFilled("growing", "")
+	root.exec("CREATE TABLE growing.spread (id INT PRIMARY KEY) SHARD BY (id)")
+	_, other := o.shards("growing")
+	o.run("database move growing --no-switch --wait --to-shard=" + other)
+	id, store, target := o.show("growing").GetMove(), fx.store(), fx.primaries("app")[other]
+
+	var isEnough atomic.Bool
+	ended := make(chan error, 1)
+	go func() {
+		var err error
+		for i := 0; err == nil && !isEnough.Load(); i++ {
+			_, err = creator.rows(fmt.Sprintf("CREATE TABLE growing.young%05d (id INT PRIMARY KEY) SHARD BY (id)", i))
+		}
+		ended <- err
+	}()
+	gateway, table := fx.Running()["gateway-1"], ""
+	fx.WaitFor("a table without an entry", func() error {
+		fx.must(syscall.Kill(gateway, syscall.SIGSTOP))
+		table = fx.onServer(target, "SELECT COALESCE(MAX(table_name), '') FROM information_schema.tables "+
+			"WHERE table_schema = 'growing' AND table_name LIKE 'young%'")
+		db, err := store.Database(fx.t.Context(), "growing")
+		if err == nil && !strings.Contains(db.VSchema, table) {
+			return nil
+		}
+		return errors.Join(errors.New("all tables have one"), err, syscall.Kill(gateway, syscall.SIGCONT))
+	})
+	isEnough.Store(true)
+	fx.WaitFor("the move to notice the table, or a control node to finish the statement", func() error {
+		m, _, err := store.Movement(fx.t.Context(), id)
+		db, dbErr := store.Database(fx.t.Context(), "growing")
+		if err != nil || dbErr != nil || strings.Contains(m.String()+db.VSchema, table) {
+			return errors.Join(err, dbErr)
+		}
+		return errors.New("neither has happened")
+	})
+	fx.must(syscall.Kill(gateway, syscall.SIGCONT))
+	fx.must(<-ended)
+
+	root.exec("INSERT INTO growing." + table + " VALUES (1), (2), (3), (4), (5), (6), (7), (8)")
+	o.run("workflow switch-traffic --wait " + id)
+	o.run("workflow complete --wait " + id)
+	root.want("SELECT COUNT(*) FROM growing."+table, "8")
 }
 
 func testClaimsOfTables(fx *fixture) {
