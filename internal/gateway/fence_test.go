@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -92,6 +94,7 @@ func TestFence(t *testing.T) {
 		mustExec(t, b.dial(t, "main"), "CREATE TABLE plain (id int PRIMARY KEY)")
 		t.Run("gateways confirm", b.fenceIsConfirmed)
 		t.Run("open transactions", b.fenceAwaitsTransactions)
+		t.Run("lost connection", b.fenceOutlastsLostConnection)
 		t.Run("gateway without etcd", b.fenceStopsStaleGateway)
 		t.Run("record of another topology", b.fenceIgnoresForeignRecord)
 	})
@@ -173,6 +176,24 @@ func (b *fixture) fenceAwaitsTransactions(t *testing.T) {
 	}
 	mustExec(t, writer, "ROLLBACK")
 	if err := b.runFence(t, time.Minute, change); err != nil {
+		t.Error(err)
+	}
+}
+
+// fenceOutlastsLostConnection ends a connection of the fence, as the demotion of a primary does.
+func (b *fixture) fenceOutlastsLostConnection(t *testing.T) {
+	b.createUndeclared(t, "reparented")
+	fence, dial := b.gw.shared.Fence, b.gw.shared.Fence.Dial
+	var hasKilled atomic.Bool
+	fence.Idle = nil
+	fence.Dial = func(ctx context.Context, primary *topov1.Tablet) (*client.Conn, error) {
+		conn, err := dial(ctx, primary)
+		if err == nil && !hasKilled.Swap(true) {
+			_, _ = conn.Exec(ctx, "KILL CONNECTION_ID()") // it reports its own end as an error
+		}
+		return conn, err
+	}
+	if err := fence.Require(t.Context(), b.declareSharded(t, "reparented")); err != nil {
 		t.Error(err)
 	}
 }

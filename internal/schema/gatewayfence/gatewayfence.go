@@ -49,6 +49,8 @@ const (
 	// serverTimeout limits each step on one server.
 	serverTimeout     = 10 * time.Second
 	maxParallelShards = 32
+	// reparentTimeout is how long a fence starts again after errReparent.
+	reparentTimeout = 10 * time.Second
 )
 
 // ErrBusy means that the fence of a redefinition has given up on an older write that is still
@@ -156,10 +158,18 @@ const SessionSQL = "SET autocommit = 1, sql_select_limit = 18446744073709551615,
 // shard and one broadcast. It waits for open transactions that have written the tables, until ctx
 // ends. It kills the idle connections of a gateway that is paused or cut off from etcd.
 //
-// Require can be repeated. If a shard is down, it fences the others and then fails. Errors are
-// ErrBusy or errcode.FenceIncomplete.
+// Require can be repeated, and does that itself during a reparent. If a shard is down, it fences
+// the others and then fails. Errors are ErrBusy or errcode.FenceIncomplete.
 func (f Fence) Require(ctx context.Context, changes ...Change) error {
 	err := f.require(ctx, changes)
+	deadline := time.Now().Add(reparentTimeout)
+	for attempt := 1; errors.Is(err, errReparent) && time.Now().Before(deadline); attempt++ {
+		delay := retry.Backoff{Min: 100 * time.Millisecond, Max: time.Second}.Delay(attempt)
+		if retry.Sleep(ctx, delay) != nil {
+			break
+		}
+		err = f.require(ctx, changes)
+	}
 	if err != nil && !errors.Is(err, ErrBusy) {
 		var names []string
 		for _, c := range changes {
@@ -170,6 +180,9 @@ func (f Fence) Require(ctx context.Context, changes ...Change) error {
 	}
 	return err
 }
+
+// errReparent marks the failures that a reparent can cause. Clients must not notice a planned one.
+var errReparent = errors.New("a primary may be changing")
 
 func (f Fence) require(ctx context.Context, changes []Change) error {
 	request := new(busv1.Fence)
@@ -258,6 +271,9 @@ func (f Fence) require(ctx context.Context, changes []Change) error {
 	// An agent can still replay a transaction whose connection is gone.
 	each(ctx, servers, func(ctx context.Context, s *server) error { return s.awaitRedoRecords(ctx) })
 	for _, s := range servers {
+		if s.mayBeReparented() {
+			return fmt.Errorf("%w: %s: %w", errReparent, s.path(), s.err)
+		}
 		if s.err != nil {
 			return fmt.Errorf("%s: %w", s.path(), s.err)
 		}
@@ -266,7 +282,7 @@ func (f Fence) require(ctx context.Context, changes []Change) error {
 	now, err := f.findServers(ctx, changes, databases)
 	isSame := func(a, b *server) bool { return a.path() == b.path() && a.shard.GetTerm() == b.shard.GetTerm() }
 	if err == nil && !slices.EqualFunc(servers, now, isSame) {
-		err = errors.New("a shard has a new primary or no longer serves")
+		err = fmt.Errorf("%w: a shard has a new primary or no longer serves", errReparent)
 	}
 	return err
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/redo/footprint"
@@ -110,6 +111,18 @@ type server struct {
 }
 
 func (s *server) path() string { return s.shard.GetKeyspace() + "/" + s.shard.GetName() }
+
+// mayBeReparented reports whether s has failed as a primary does that is being replaced. The old one
+// ends its connections, and both it and the new one are read-only for a moment.
+func (s *server) mayBeReparented() bool {
+	// Otherwise the server is down or hangs, and the caller should learn that at once.
+	isResponsive := s.conn != nil && !errors.Is(s.err, context.DeadlineExceeded)
+	if s.err == nil || !isResponsive {
+		return false
+	}
+	return s.conn.Broken() || errno.Is(s.err, errno.OptionPrevents, errno.ReadOnlyMode, errno.Interrupted,
+		errno.MariaDBConnectionKilled)
+}
 
 // open records the generations. It fails on a server that is not writable yet, which may lack new
 // index tables too.
