@@ -40,6 +40,7 @@ var recordReaders = map[string]string{
 	"ops/movement/create.go":              "an ended workflow's pending cleanup could drop the new tables",
 	"schema/databases/uses.go":            "an ended workflow's pending cleanup still names the database",
 	"ops/schema/running.go":               "finds the statements that define stored code, which no claim shows",
+	"ops/movement/movedatabase/plan.go":   "finds the new tables whose entries are not in the vschema yet",
 	"ops/binlogs/dumps.go":                "finds the tables that the log has and a dump would lack",
 	"ops/indexes/survey.go":               "finds its own builds, and the tables that streams fill without entries",
 	"ops/undo/service.go":                 "finds the tables whose row images may be incomplete",

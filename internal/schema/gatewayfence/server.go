@@ -112,7 +112,7 @@ type server struct {
 
 func (s *server) path() string { return s.shard.GetKeyspace() + "/" + s.shard.GetName() }
 
-// mayBeReparented reports whether s has failed as a primary does that is being replaced. The old one
+// mayBeReparented reports whether s has failed like a primary that is being replaced. The old one
 // ends its connections, and both it and the new one are read-only for a moment.
 func (s *server) mayBeReparented() bool {
 	// Otherwise the server is down or hangs, and the caller should learn that at once.
