@@ -36,7 +36,9 @@ var comparedValues = map[string][]string{
 	"CHAR(20)":     {"'9007199254740991'", "'9007199254740993'"},
 	"DATE":         {"DATE'2020-01-01'"},
 	"TIME":         {"TIME'10:00:00'"},
+	"TIME(1)":      {"TIME'10:00:00.4'"},
 	"DATETIME":     {"TIMESTAMP'2020-01-01 10:00:00'"},
+	"DATETIME(1)":  {"TIMESTAMP'2020-01-01 10:00:00.4'"},
 	"YEAR":         {"2020"},
 }
 
@@ -58,7 +60,9 @@ var valueScripts = map[string]string{
 	"variable in a write": "SET @v = $v\nUPDATE target SET result = [$c; @v] WHERE id IN (2, 3, 4)" + showResults,
 	"variable in an operand": "SET @v = $v\nUPDATE target SET result = CONCAT_WS(',', $c = COALESCE(@v, NULL), " +
 		"$c < @v + 0, +$c = @v, (SELECT $c) = @v) WHERE id IN (2, 3, 4)" + showResults,
-	"variable in a search":  "SET @v = $v\nSELECT @v IN (SELECT $c FROM source WHERE id = 1)",
+	"variable in a search": "SET @v = $v\nSELECT @v IN (SELECT $c FROM source WHERE id = 1)",
+	"variable in a subquery": "SET @v = $v\nSELECT $c = (SELECT @v), $c IN (SELECT @v), $c < ANY (SELECT @v) " +
+		"FROM source ORDER BY id",
 	"variable in an upsert": "SET @v = $v\n" + upsertOfQuery + "[s.$c; @v]" + showResults,
 	"variable in a join":    "SET @v = $v\n" + updateOfJoin + "[s.$c; @v]" + showResults,
 	"literal in an upsert":  upsertOfQuery + "[s.$c; $v]" + showResults,
@@ -78,6 +82,10 @@ var valueScripts = map[string]string{
 	"deterministic function": strings.Replace(functionScript, "READS SQL DATA", "DETERMINISTIC", 1),
 	// MySQL has bugs with a list of TIME parameters, and with a number above 65535 beside a YEAR.
 	"parameter in a filter": "SET @v = $v\nPREPARE q FROM 'SELECT id FROM source WHERE big = ? ORDER BY id'\n" +
+		"EXECUTE q USING @v",
+	"parameter in a subquery": "SET @v = $v\nPREPARE q FROM 'SELECT $c = (SELECT ?), $c IN (SELECT ?) FROM source " +
+		"ORDER BY id'\nEXECUTE q USING @v, @v",
+	"parameter as a limit": "SET @v = $v\nPREPARE q FROM 'SELECT id FROM source WHERE tm < ? ORDER BY id'\n" +
 		"EXECUTE q USING @v",
 	"parameter": "SET @v = $v\nPREPARE q FROM 'SELECT $c = ?, NULLIF($c, ?) IS NULL FROM source ORDER BY id'\n" +
 		"EXECUTE q USING @v, @v",

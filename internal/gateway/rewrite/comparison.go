@@ -29,6 +29,8 @@ type Comparison struct {
 	Text   string     // that value, as a server prints it
 	// Within is the compared expression, or nil if that is the variable itself.
 	Within parse.Expr
+	// isInSubquery is true if a subquery selects the variable, or the expression with it.
+	isInSubquery bool
 	// mayBeComputed is true if Column is also the alias of an expression in the statement.
 	mayBeComputed bool
 }
@@ -93,6 +95,8 @@ func (c Comparison) isAlikeBeside(t *catalog.Type) bool {
 	isAlone := c.Within == nil
 	hasKind := func(kinds ...value.Kind) bool { return slices.Contains(kinds, c.Kind) }
 	switch {
+	case t.Kind == value.KindTime && props.HasFraction(c.Text): // a server rounds only the literal
+		return false
 	case isAlone && hasKind(value.KindNull, t.Kind):
 		return true
 	case t.Kind == value.KindYear:
@@ -168,6 +172,9 @@ func (w *rewriter) isConvertedAsLiteral(x *parse.Variable, literal string) (isCo
 		})
 	}
 	for _, c := range w.compared[x.Span] {
+		if c.isInSubquery { // there, MySQL takes a user variable for a constant
+			continue
+		}
 		c = c.withLiteral(literal)
 		w.out.Comparisons = append(w.out.Comparisons, c)
 		isConverted = isConverted || c.DependsOnLiteral(w.v.Tables)
@@ -182,9 +189,9 @@ func Comparisons(stmt parse.Node, isVariable func(parse.Node) bool) map[parse.Sp
 	names := aliasesOf(stmt)
 	parse.Walk(stmt, func(n parse.Node) bool {
 		var columns []Comparison
-		var others []parse.Expr
-		for _, operand := range valuesOf(comparedOperands(n)) {
-			if column, ok := operand.(*parse.ColumnRef); ok && !isVariable(column) {
+		var others []comparedValue
+		for _, operand := range valuesOf(comparedOperands(n), false) {
+			if column, ok := operand.Expr.(*parse.ColumnRef); ok && !isVariable(column) {
 				columns = append(columns, names.resolve(column)...)
 			} else {
 				others = append(others, operand)
@@ -195,13 +202,13 @@ func Comparisons(stmt parse.Node, isVariable func(parse.Node) bool) map[parse.Sp
 			columns = []Comparison{{}}
 		}
 		for i := 0; len(columns) > 0 && i < len(others); i++ {
-			for _, variable := range variablesOfConstant(others[i], isVariable) {
-				within, at := others[i], variable.Range()
+			for _, variable := range variablesOfConstant(others[i].Expr, isVariable) {
+				within, at := others[i].Expr, variable.Range()
 				if variable == parse.Node(within) {
 					within = nil
 				}
 				for _, column := range columns {
-					column.Within = within
+					column.Within, column.isInSubquery = within, others[i].isInSubquery
 					found[at] = append(found[at], column)
 				}
 			}
@@ -303,7 +310,10 @@ func comparedOperands(n parse.Node) []parse.Expr {
 	case *parse.Between:
 		return []parse.Expr{x.Expr, x.Low, x.High}
 	case *parse.InExpr:
-		return slices.Concat([]parse.Expr{x.Expr}, x.List, itemsOf(x.Query))
+		if x.Query != nil {
+			return []parse.Expr{x.Expr, &parse.Subquery{Query: x.Query}}
+		}
+		return slices.Concat([]parse.Expr{x.Expr}, x.List)
 	case *parse.CaseExpr:
 		var operands []parse.Expr
 		for i := 0; x.Operand != nil && i < len(x.Whens); i++ {
@@ -320,9 +330,15 @@ func comparedOperands(n parse.Node) []parse.Expr {
 	return nil
 }
 
+// comparedValue is an operand of a comparison, or an item of one.
+type comparedValue struct {
+	parse.Expr
+	isInSubquery bool
+}
+
 // valuesOf replaces the rows and subqueries among operands with their items, and removes the
 // parentheses and plus signs that a server ignores.
-func valuesOf(operands []parse.Expr) (values []parse.Expr) {
+func valuesOf(operands []parse.Expr, isInSubquery bool) (values []comparedValue) {
 	for _, operand := range operands {
 		var inner []parse.Expr
 		switch x := operand.(type) {
@@ -338,9 +354,10 @@ func valuesOf(operands []parse.Expr) (values []parse.Expr) {
 			inner = itemsOf(x.Query)
 		}
 		if inner == nil {
-			values = append(values, operand)
+			values = append(values, comparedValue{operand, isInSubquery})
 		}
-		values = append(values, valuesOf(inner)...)
+		_, isSubquery := operand.(*parse.Subquery)
+		values = append(values, valuesOf(inner, isInSubquery || isSubquery)...)
 	}
 	return values
 }

@@ -58,7 +58,7 @@ func (r *Runner) comparedSQL(v comparedValue, sql string) (string, error) {
 		return c.DependsOnLiteral(tables)
 	})
 	// A server would round such a literal to look it up, but never looks up a result that varies.
-	mayBeRounded := v.varies && v.typ.Kind != value.KindString && endsInFraction.Match(v.data)
+	mayBeRounded := v.varies && v.typ.Kind != value.KindString && props.HasFraction(string(v.data))
 	if !dependsOnLiteral && !mayBeRounded {
 		return sql, nil
 	}
@@ -89,6 +89,10 @@ func (r *Runner) comparedSQL(v comparedValue, sql string) (string, error) {
 		case mayMeet(isTemporal): // MariaDB has no such cast
 			return "", refuse("a YEAR that is compared with a date or time column")
 		}
+	}
+	// MySQL compares a TIME as text with a string that is no literal.
+	if v.typ.Kind == value.KindTime && !r.mariaDB {
+		sql = "CAST(" + sql + " AS TIME(" + strconv.Itoa(v.typ.Scale) + "))"
 	}
 	switch {
 	case v.varies:
@@ -137,9 +141,6 @@ func (v comparedValue) meets(tables []*catalog.Table, matches func(*catalog.Type
 		return c.Within == nil && c.Meets(tables, matches)
 	})
 }
-
-// endsInFraction matches a number or a time whose fraction is not zero.
-var endsInFraction = regexp.MustCompile(`\.\d*[1-9]\d*$`)
 
 // lateDay matches the year, month and day of a text that names one of a month's last days. A time
 // may follow.

@@ -196,7 +196,11 @@ func (s selection) query(changes []change) ([]byte, error) {
 	}
 	from := parse.Span{Start: s.from[0].Range().Start, End: s.from[len(s.from)-1].Range().End}
 	pieces = append(pieces, " FROM ", from, " ")
-	pieces = append(append(pieces, s.filter(changes[0].writer)...), " ", s.orderBy)
+	filter, err := s.filter(changes[0].writer)
+	if err != nil {
+		return nil, err
+	}
+	pieces = append(append(pieces, filter...), " ", s.orderBy)
 	// A server follows an index of its choice, which is most often the primary key.
 	if s.orderBy.End == s.orderBy.Start && keys != nil {
 		pieces = append(pieces, " ORDER BY "+strings.Join(keys, ", "))
@@ -213,19 +217,16 @@ func (s selection) query(changes []change) ([]byte, error) {
 }
 
 // filter returns the pieces of the query's WHERE clause; see props.Recheck.
-func (s selection) filter(w *writer) []any {
+func (s selection) filter(w *writer) ([]any, error) {
 	if s.condition == nil || s.isJoin() { // a server runs a write of a join like a query
-		return []any{s.where}
+		return []any{s.where}, nil
 	}
-	pieces := props.Recheck{
-		Table: w.def, Mode: w.back.Mode,
-		Column: func(name *parse.ColumnRef) *catalog.Column {
-			if variableAt(w.sql, name) != nil {
-				return nil
-			}
-			return w.def.Column(name.Name.Name)
-		},
-		TableNamed: w.tableNamed,
+	write, err := semantics.Bind(w.sql.Text, w.sql.Tree, w.bindingEnv())
+	if err != nil {
+		return nil, err
+	}
+	recheck := props.Recheck{
+		Write: write, Target: write.Root.Block.Sources[0], Mode: w.back.Mode,
 		Function: func(f *parse.FuncCall) *catalog.Routine {
 			if w.env.Props().ChangesState(f) {
 				return nil
@@ -233,8 +234,13 @@ func (s selection) filter(w *writer) []any {
 			database := cmp.Or(f.Schema.Name, w.back.Route.Scope.Database)
 			return w.back.Route.Snapshot().Catalog.Database(database).Function(f.Name)
 		},
-	}.Filter(s.condition)
-	return append([]any{"WHERE "}, pieces...)
+	}
+	pieces := []any{"WHERE "}
+	err = write.Meter.Run(func() error {
+		pieces = append(pieces, recheck.Filter(semantics.Expr{Unit: write.Unit, Node: s.condition})...)
+		return nil
+	})
+	return pieces, err
 }
 
 // qualified returns a list of columns as the statement would name them.

@@ -61,6 +61,11 @@ func (r *Runner) writeView(st Statement, target *plan.InterpretTarget) (wire.OK,
 	return out.OK, out.Err
 }
 
+// bindingEnv returns the tables and the default database in which the current step was planned.
+func (r *Runner) bindingEnv() semantics.Env {
+	return semantics.Env{VSchema: r.env.VSchema, Catalog: r.env.Catalog, Database: r.env.Database, Mode: r.env.Mode}
+}
+
 func (r *Runner) newViewMerger(sql []byte, tree parse.Statement, target *plan.InterpretTarget) (*viewMerger, error) {
 	text, err := r.queryOfView(target.Database.Name, target.Def)
 	if err != nil {
@@ -71,7 +76,7 @@ func (r *Runner) newViewMerger(sql []byte, tree parse.Statement, target *plan.In
 		return nil, err
 	}
 	m := &viewMerger{names: map[*semantics.Source]string{}}
-	env := semantics.Env{VSchema: r.env.VSchema, Catalog: r.env.Catalog, Database: r.env.Database, Mode: r.env.Mode}
+	env := r.bindingEnv()
 	if m.write, err = semantics.Bind(sql, tree, env); err != nil {
 		return nil, err
 	}

@@ -25,7 +25,10 @@ type Placeholder struct {
 	isInsertedItem bool
 	// isFilterOperand is true if it is one of props.FilterOperands.
 	isFilterOperand bool
-	column          columnRole
+	// isSubqueryItem is true if it is a whole select item of a subquery without tables, which a
+	// server replaces with its items.
+	isSubqueryItem bool
+	column         columnRole
 }
 
 // use is what a statement does with a parameter.
@@ -150,6 +153,7 @@ func (f *finder) visit(n parse.Node) bool {
 	case *parse.InExpr:
 		f.mark(compared, x.Expr)
 		f.compare(x.Expr, x.List...)
+		f.markSubqueryItems(x.Query)
 	case *parse.Between:
 		f.mark(compared, x.Expr)
 		f.compare(x.Expr, x.Low, x.High)
@@ -231,6 +235,9 @@ func (f *finder) compare(other parse.Expr, values ...parse.Expr) {
 			}
 			continue
 		}
+		if subquery, ok := e.(*parse.Subquery); ok {
+			f.markSubqueryItems(subquery.Query)
+		}
 		// A date is compared with a temporal column like its string, by which the planner can
 		// route. Without a derived type, only the catalog can tell that the column is one.
 		p := f.placeholder(e)
@@ -268,6 +275,20 @@ func (f *finder) markInsertedItems(query parse.Query) {
 		for _, item := range x.Items {
 			if p := f.placeholder(item.Expr); p != nil {
 				f.list[p.Index].isInsertedItem = true
+			}
+		}
+	}
+}
+
+// markSubqueryItems sets isSubqueryItem in a compared query, which may be nil.
+func (f *finder) markSubqueryItems(query parse.Query) {
+	switch x := query.(type) {
+	case *parse.ParenQuery:
+		f.markSubqueryItems(x.Query)
+	case *parse.SelectStmt:
+		for _, item := range x.Items {
+			if p := f.placeholder(item.Expr); p != nil && len(x.From) == 0 {
+				f.list[p.Index].isSubqueryItem = true
 			}
 		}
 	}

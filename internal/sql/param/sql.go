@@ -46,6 +46,9 @@ func Expressions(placeholders []Placeholder, values []Value, s Session) ([][]byt
 			return nil, err
 		}
 		if isConvertedAsLiteral(v, at(i)) {
+			if at(i).derived == timeOfDay { // a TIME is compared as text with a string that is no literal
+				list[i] = cast(list[i], "TIME(6)")
+			}
 			list[i] = []byte(props.NonConstant(string(list[i])))
 		}
 		list[i] = w.withColumnType(list[i], v, at(i))
@@ -104,14 +107,19 @@ func (w writer) expression(sent Value, p Placeholder) ([]byte, error) {
 const maxPlainDouble = 1e15
 
 // isConvertedAsLiteral reports whether MySQL could compare a constant otherwise than the
-// parameter, because it converts only a constant to the type of a YEAR or BIGINT column.
+// parameter, because it converts only a constant to the type of a YEAR, TIME or BIGINT column.
 func isConvertedAsLiteral(sent Value, p Placeholder) bool {
 	if p.use != compared && p.use != computed {
 		return false
 	}
 	v := sent.convert(p.derived)
-	if p.derived == year {
+	switch {
+	case p.isSubqueryItem: // its derived type is not that of the column, which is thus unknown
+		return p.derived != unknown
+	case p.derived == year:
 		return (v.kind.isNumber() || v.kind.isString()) && props.IsShortYear(string(v.data))
+	case p.derived == timeOfDay:
+		return props.HasFraction(string(v.data))
 	}
 	f, _ := parseDouble(string(v.data))
 	isLargeDouble := v.kind == double && math.Abs(f) >= maxPlainDouble

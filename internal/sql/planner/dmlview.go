@@ -123,7 +123,16 @@ func (m *modifier) viewQuery(view *semantics.Source) *plan.Text {
 	ed.dropSchemas(q.Node, func(parse.TableName) bool { return true })
 	// The locking clause of the outer query does not reach into a derived table.
 	lockNested(ed, q.Node)
-	return plan.Wrap("", ed.compile(q.Node.Range()), " FOR UPDATE")
+	whole, where := q.Node.Range(), q.Block.Where
+	if where == nil {
+		return plan.Wrap("", ed.compile(whole), " FOR UPDATE")
+	}
+	return plan.JoinTexts([]*plan.Text{
+		ed.compile(parse.Span{Start: whole.Start, End: where.Range().Start}),
+		m.filter(semantics.Expr{Unit: q.Unit, Node: where}, ed),
+		ed.compile(parse.Span{Start: where.Range().End, End: whole.End}),
+		plan.FixedText(" FOR UPDATE"),
+	}, "")
 }
 
 // checksRows reports whether a view has WITH CHECK OPTION.

@@ -331,7 +331,7 @@ func (m *modifier) query() *plan.Text {
 	}
 	query := new(plan.Text).AddClause("SELECT ", ", ", items).AddClause(" FROM ", ", ", from)
 	if where := m.Root.Block.Where; where != nil {
-		query.Add(plan.Wrap(" WHERE ", m.filter(where), ""))
+		query.Add(plan.Wrap(" WHERE ", m.filter(semantics.Expr{Unit: m.Root.Unit, Node: where}, m.ed), ""))
 	}
 	query.AddClause(" ORDER BY ", ", ", order)
 	if m.Root.Limit != nil {
@@ -362,23 +362,15 @@ func (m *modifier) query() *plan.Text {
 	return query
 }
 
-// filter returns the condition of Select, with the terms that props.Recheck requires.
-func (m *modifier) filter(where parse.Expr) *plan.Text {
-	if len(m.Root.Block.Sources) > 1 { // a server runs such a write like a query
-		return m.ed.compile(where.Range())
+// filter returns a condition of Select, in the form that props.Recheck requires. where belongs to
+// the write or to a view around its target, and ed has the edits of that text.
+func (m *modifier) filter(where semantics.Expr, ed *editor) *plan.Text {
+	if m.op.Joined { // a server runs such a write like a query
+		return ed.compile(where.Node.Range())
 	}
 	env := m.b.env
 	pieces := props.Recheck{
-		Table: m.targets[0].Def, Mode: env.Mode,
-		Column: func(name *parse.ColumnRef) *catalog.Column {
-			if c := baseColumn(m.ColumnOf(name)); c != nil {
-				return c.Def
-			}
-			return nil
-		},
-		TableNamed: func(name parse.TableName) *catalog.Table {
-			return env.Catalog.Table(cmp.Or(name.Schema.Name, env.Database), name.Name.Name)
-		},
+		Write: m.Statement, Target: m.targets[0].Source, Mode: env.Mode,
 		Function: func(f *parse.FuncCall) *catalog.Routine {
 			if env.Props().ChangesState(f) {
 				return nil
@@ -389,7 +381,7 @@ func (m *modifier) filter(where parse.Expr) *plan.Text {
 	text := new(plan.Text)
 	for _, piece := range pieces {
 		if span, isSpan := piece.(parse.Span); isSpan {
-			text.Add(m.ed.compile(span))
+			text.Add(ed.compile(span))
 		} else {
 			text.AddFixed(piece.(string))
 		}

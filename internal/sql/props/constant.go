@@ -3,6 +3,7 @@ package props
 import (
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
@@ -80,6 +81,13 @@ func IsShortYear(text string) bool {
 	const maxShortYear = 99
 	n, err := strconv.ParseInt(text, 10, 64)
 	return err != nil || n > 0 && n <= maxShortYear
+}
+
+// HasFraction reports whether the text of a number or a time ends in decimals that are not all
+// zero.
+func HasFraction(text string) bool {
+	_, decimals, _ := strings.Cut(text, ".")
+	return strings.Trim(decimals, "0") != "" && strings.Trim(decimals, "0123456789") == ""
 }
 
 // dateFunctions are common functions that return a date, or its text.
