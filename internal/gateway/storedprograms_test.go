@@ -23,7 +23,7 @@ import (
 )
 
 var (
-	programSchemas = flag.Int("program-schemas", 15, "schemas of TestStoredPrograms in the full tier")
+	programSchemas = flag.Int("program-schemas", 30, "schemas of TestStoredPrograms in the full tier")
 	shrinkTime     = flag.Duration("program-shrink", time.Minute, "time for shrinking a failure of TestStoredPrograms")
 )
 
@@ -38,7 +38,7 @@ func TestStoredPrograms(t *testing.T) {
 		t.Run("script", func(t *testing.T) { b.programScript(t, single) })
 		schemas, programs := 1, 6
 		if testenv.AtLeast(testenv.Full) {
-			schemas, programs = *programSchemas, 20
+			schemas, programs = *programSchemas, 10
 		}
 		total, differing, refused := 0, 0, 0
 		for i := range schemas {
@@ -194,12 +194,14 @@ func (p *programPair) check(t *testing.T, lines []string) (isRefused bool) {
 	return false
 }
 
-// reproduction returns a script with lines and the tables that they name.
+// reproduction returns a script with lines and the tables that they name. If the schema has foreign
+// keys, it has all tables.
 func (p *programPair) reproduction(lines []string) string {
 	program := script.Unmarked(strings.Join(lines, "\n"))
+	hasForeignKeys := script.Script{Schema: p.schema.Create}.HasForeignKeys()
 	var setup []string
 	for _, sql := range slices.Concat(p.schema.Create, p.schema.Fill) {
-		if strings.Contains(program, " "+strings.Fields(sql)[2]) {
+		if hasForeignKeys || strings.Contains(program, " "+strings.Fields(sql)[2]) {
 			setup = append(setup, sql)
 		}
 	}

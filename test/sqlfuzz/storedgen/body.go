@@ -185,7 +185,7 @@ func (s scope) setUserVariable() string {
 func (s scope) countedWrite() string {
 	write := s.write()
 	// In a trigger, MariaDB reports the count of some earlier statement after INSERT ... VALUES.
-	isMiscounted := s.IsMariaDB && s.isNested && strings.Contains(write, ") VALUES (")
+	isMiscounted := s.IsMariaDB && s.isNested && strings.Contains(write, " VALUES (")
 	if s.chance(70) || isMiscounted {
 		return write
 	}
@@ -217,10 +217,10 @@ func (s scope) selectInto() string {
 		return fmt.Sprintf("SELECT %s INTO %s FROM %s WHERE %s", s.oneOf("COUNT(*)", "SUM(k)", "AVG(id)"), count,
 			t.name, s.filter(t))
 	case s.chance(25):
-		return fmt.Sprintf("SELECT k, %s FROM %s WHERE id = %s INTO %s, %s", c.name, t.name, s.key(), count, into)
+		return fmt.Sprintf("SELECT k, %s FROM %s WHERE %s INTO %s, %s", c.name, t.name, s.oneRow(t), count, into)
 	}
-	return fmt.Sprintf("SELECT %s INTO %s FROM %s WHERE %s ORDER BY id%s", c.name, into, t.name, s.filter(t),
-		s.oneOf(" LIMIT 1", " LIMIT 1", " DESC LIMIT 1", ""))
+	return fmt.Sprintf("SELECT %s INTO %s FROM %s WHERE %s%s%s", c.name, into, t.name, s.filter(t), s.anyOrder(t),
+		s.oneOf(" LIMIT 1", " LIMIT 1", " LIMIT 1", ""))
 }
 
 func (s scope) callable() []routine {
@@ -257,9 +257,10 @@ func (s scope) definition() string {
 	t := s.source()
 	c := pick(s.dice, t.columns[1:])
 	change := s.oneOf("ALTER TABLE %s ADD y INT DEFAULT 7", "TRUNCATE TABLE %s", "CREATE INDEX i ON %s (k)")
-	return fmt.Sprintf("DROP TABLE IF EXISTS %[1]s; CREATE TABLE %[1]s (id INT PRIMARY KEY, k INT, x %[2]s NULL); "+
+	return fmt.Sprintf("DROP TABLE IF EXISTS %[1]s; "+
+		"CREATE TABLE %[1]s (id INT, k INT, x %[2]s NULL, PRIMARY KEY (%[6]s)); "+
 		"INSERT INTO %[1]s SELECT id, k, %[3]s FROM %[4]s; %[5]s; SELECT COUNT(x), SUM(k) FROM %[1]s",
-		Scratch, c.sql, c.name, t.name, fmt.Sprintf(change, Scratch))
+		Scratch, c.sql, c.name, t.name, fmt.Sprintf(change, Scratch), t.order("%s"))
 }
 
 // forLoop returns one of MariaDB's FOR loops.
@@ -276,16 +277,17 @@ func (s scope) forLoop() string {
 	s.readable = append(s.readable, value{row + ".id", intType()}, value{row + "." + c.name, c.dataType})
 	s.loops = append(slices.Clone(s.loops), label)
 	return fmt.Sprintf("BEGIN DECLARE %[1]s TYPE OF %[2]s.%[3]s; DECLARE c%[4]s CURSOR (low BIGINT) FOR "+
-		"SELECT id, %[3]s FROM %[2]s WHERE id > low ORDER BY id LIMIT 2; "+
+		"SELECT id, %[3]s FROM %[2]s WHERE id > low%[8]s LIMIT 2; "+
 		"%[5]s: FOR %[4]s IN c%[4]s(%[6]s) DO SET %[1]s = %[4]s.%[3]s; %[7]sEND FOR; END",
-		copied.name, t.name, c.name, row, label, key, s.statements(2))
+		copied.name, t.name, c.name, row, label, key, s.statements(2), t.orderBy())
 }
 
 func (s scope) dynamic() string {
 	client := scope{generator: s.generator, firstWritten: s.firstWritten}
 	sql, using := script.Unmarked(s.oneOf(client.query(), client.write())), ""
 	if s.chance(50) {
-		sql, using = "SELECT id, c0 FROM "+s.source().name+" WHERE id > ? ORDER BY id", " USING @i"
+		t := s.source()
+		sql, using = "SELECT id, c0 FROM "+t.name+" WHERE id > ?"+t.orderBy(), " USING @i"
 	}
 	quoted := "'" + strings.NewReplacer(`'`, `''`, `\`, `\\`).Replace(sql) + "'"
 	return "SET @sql = " + quoted + "; PREPARE d FROM @sql; EXECUTE d" + using + s.oneOf("", "; DEALLOCATE PREPARE d")
@@ -294,12 +296,13 @@ func (s scope) dynamic() string {
 func (s scope) temporaryTable() string {
 	t := s.source()
 	c := pick(s.dice, t.columns[1:])
-	rows := "SELECT id, " + c.name + " AS x FROM " + t.name + " WHERE " + s.filter(t)
+	rows := "SELECT id, k, " + c.name + " AS x FROM " + t.name + " WHERE " + s.filter(t)
 	return "DROP TEMPORARY TABLE IF EXISTS tmp; CREATE TEMPORARY TABLE tmp " +
-		s.oneOf("AS ", "(id INT PRIMARY KEY, x "+c.sql+" NULL); INSERT INTO tmp ") + rows + "; " +
-		script.Optional("INSERT INTO tmp VALUES (20, "+s.expr(c.dataType)+"); ") +
-		s.oneOf("SELECT * FROM tmp ORDER BY id",
-			"SELECT x, k FROM tmp JOIN "+s.source().name+" USING (id) ORDER BY id")
+		s.oneOf("AS ", "(id INT, k INT, x "+c.sql+" NULL, PRIMARY KEY ("+t.order("%s")+")); INSERT INTO tmp ") +
+		rows + "; " +
+		script.Optional("INSERT INTO tmp VALUES (50, 1, "+s.expr(c.dataType)+"); ") +
+		s.oneOf("SELECT * FROM tmp ORDER BY id, k",
+			"SELECT x, b.k FROM tmp JOIN "+s.source().name+" b USING (id) ORDER BY id, tmp.k, b.k")
 }
 
 func (s scope) signalItems() string {
@@ -362,8 +365,7 @@ func (s scope) cursor() string {
 	if s.chance(20) {
 		v.dataType = s.anyType()
 	}
-	query := "SELECT id, " + c.name + " FROM " + t.name + " WHERE " + s.filter(t) + " ORDER BY id" +
-		s.oneOf("", " DESC")
+	query := "SELECT id, " + c.name + " FROM " + t.name + " WHERE " + s.filter(t) + s.anyOrder(t)
 	s, label, i := s.with(id, v).counted()
 	return fmt.Sprintf("BEGIN DECLARE %[1]s, %[2]s INT DEFAULT 0; DECLARE %[3]s %[4]s; "+
 		"DECLARE r%[1]s CURSOR FOR %[5]s; "+

@@ -155,7 +155,7 @@ func (g *generator) addFunctions() {
 	if g.chance(30) {
 		t := pick(g.dice, g.tables)
 		call := scope{generator: g}.reading(t).invocation(g.functions[0])
-		g.define("VIEW w AS SELECT id, " + call + " AS x FROM " + t.name)
+		g.define("VIEW w AS SELECT id, k, " + call + " AS x FROM " + t.name)
 		g.hasView = true
 	}
 	g.run(5, func(s scope) string {

@@ -2,19 +2,20 @@
 //
 // One server gives the same answers to a program whatever plans it chooses, because of these rules:
 //
-//   - A statement that reads or writes several rows orders them by the primary key.
+//   - A statement that reads or writes several rows orders them by a unique key.
 //   - A function whose number of calls depends on the plan has no effects and handles its own
 //     errors. It does not read the table that its statement writes.
 //   - A user variable that a program reads keeps its type. MySQL remembers its first type.
-//   - Nothing reads the generated IDs of the log, which may have gaps.
+//   - A trigger or cascade changes only tables with a higher number than its own.
+//   - Nothing reads the value of an AUTO_INCREMENT column, which may have gaps.
 //
 // Every loop counts its rounds, and every recursion its calls, so a program ends.
 // The text has the marks of package script.
 package storedgen
 
 import (
-	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
@@ -38,6 +39,14 @@ type dataType struct {
 	class     class
 	fit, edgy []string
 }
+
+// isLong reports whether a column of the type can have neither a literal default nor a whole index.
+func (t *dataType) isLong() bool {
+	return t.sql == "BLOB" || t.sql == "JSON" || strings.HasPrefix(t.sql, "TEXT")
+}
+
+// isKey reports whether the type is intType or an idType, whose values are mostly small.
+func (t *dataType) isKey() bool { return t.class == integer && slices.Contains(t.fit, "12") }
 
 func list(values string) []string { return strings.Split(values, "|") }
 
@@ -91,21 +100,9 @@ type value struct {
 	*dataType
 }
 
-// table has the integer columns id, k and u, followed by columns of any type.
-type table struct {
-	name    string
-	columns []value
-	// required has the names of the NOT NULL columns without a default, except id.
-	required []string
-	// nullableWithDefault has the names of the columns that allow NULL and have another default.
-	nullableWithDefault []string
-}
-
-const keyColumns = 3
-
 // Schema is a set of tables for which programs can be generated.
 type Schema struct {
-	// Tables has the names of the tables, and Create their definitions.
+	// Tables has the names of the tables, each before its parent. Create has their definitions.
 	Tables, Create []string
 	// Fill has an INSERT for each table but the log.
 	Fill []string
@@ -153,71 +150,18 @@ func when(isAllowed bool, weight int) int {
 	return 0
 }
 
-// NewSchema generates four tables, of which at most one is unsharded, and a log.
+// NewSchema generates four tables, of which at most one is not sharded, and a log.
 func NewSchema(r *rand.Rand, isMariaDB bool) *Schema {
 	d, s := dice{r}, &Schema{IsMariaDB: isMariaDB, types: dataTypes(isMariaDB)}
-	unsharded := d.IntN(5)
-	for i := range 4 {
-		placement := " " + script.Placement + d.oneOf("(id)", "(id)", "(k)") + " */"
-		if i == unsharded {
-			placement = ""
-		}
-		s.addTable(d, fmt.Sprint("t", i), placement)
+	s.tables = make([]table, 4)
+	unsharded, order := d.IntN(5), d.Perm(len(s.tables))
+	for i, index := range order {
+		s.addTable(d, index, order[:i], index != unsharded)
 	}
 	s.Tables, s.Contents = append(s.Tables, "log"), append(s.Contents, "SELECT place, what FROM log ORDER BY id")
 	s.Create = append(s.Create, "CREATE TABLE log (id BIGINT AUTO_INCREMENT PRIMARY KEY, place INT, what BLOB) "+
 		script.Placement+"(id) */")
 	return s
-}
-
-func (s *Schema) addTable(d dice, name, placement string) {
-	t := table{name: name, columns: []value{{"id", intType()}, {"k", intType()}, {"u", intType()}}}
-	parts := []string{"id INT PRIMARY KEY", "k INT NOT NULL DEFAULT 1", "u INT" + d.oneOf("", " UNIQUE")}
-	for i := range 3 {
-		c := value{fmt.Sprint("c", i), pick(d, s.types)}
-		attributes := " NULL"
-		if d.chance(20) {
-			attributes = " NOT NULL"
-		}
-		isLong := c.sql == "BLOB" || c.sql == "JSON" || strings.HasPrefix(c.sql, "TEXT")
-		if !isLong && d.chance(50) {
-			if attributes == " NULL" {
-				t.nullableWithDefault = append(t.nullableWithDefault, c.name)
-			}
-			attributes += " DEFAULT " + pick(d, c.fit)
-		}
-		if attributes == " NOT NULL" {
-			t.required = append(t.required, c.name)
-		}
-		t.columns, parts = append(t.columns, c), append(parts, c.name+" "+c.sql+attributes)
-	}
-	// MySQL sets the time when NULL replaces NULL in a column that has a default.
-	if d.chance(25) && (s.IsMariaDB || len(t.nullableWithDefault) == 0) {
-		parts = append(parts, "changed TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP")
-	}
-	if d.chance(25) {
-		// With a BEFORE trigger, MySQL computes the column from a NULL for which it then stores 0.
-		total := "u * 2"
-		if s.IsMariaDB {
-			total = "k + u"
-		}
-		parts = append(parts, "total BIGINT AS ("+total+") "+d.oneOf("STORED", "VIRTUAL"))
-	}
-	var rows []string
-	for i, id := range d.Perm(8)[:5] {
-		row := []string{fmt.Sprint(id + 1), fmt.Sprint(1 + d.IntN(6)), d.oneOf("NULL", fmt.Sprint(i), fmt.Sprint(i))}
-		for j, c := range t.columns[keyColumns:] {
-			row = append(row, pick(d, c.fit))
-			if d.chance(15) && !strings.Contains(parts[keyColumns+j], "NOT NULL") {
-				row[len(row)-1] = "NULL"
-			}
-		}
-		rows = append(rows, "("+strings.Join(row, ", ")+")")
-	}
-	s.tables, s.Tables = append(s.tables, t), append(s.Tables, name)
-	s.Create = append(s.Create, fmt.Sprintf("CREATE TABLE %s (%s)%s", name, strings.Join(parts, ", "), placement))
-	s.Contents = append(s.Contents, "SELECT * FROM "+name+" ORDER BY id")
-	s.Fill = append(s.Fill, "INSERT INTO "+name+" ("+names(t.columns)+") VALUES "+strings.Join(rows, ", "))
 }
 
 func names(values []value) string {

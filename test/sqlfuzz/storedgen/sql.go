@@ -43,7 +43,7 @@ func (s scope) literal(t *dataType) string {
 
 // key returns a small integer, which is often the key of a row.
 func (s scope) key() string {
-	small := ofType(s.readable, "INT")
+	small := slices.DeleteFunc(slices.Clone(s.readable), func(v value) bool { return !v.isKey() })
 	if len(small) == 0 || s.chance(35) {
 		return fmt.Sprint(1 + s.IntN(12))
 	}
@@ -53,7 +53,7 @@ func (s scope) key() string {
 
 // expr returns an expression whose value usually fits t.
 func (s scope) expr(t *dataType) string {
-	if t.sql == "INT" && s.chance(50) {
+	if t.isKey() && s.chance(50) {
 		return s.key()
 	}
 	related := ofClass(s.readable, t.class)
@@ -119,8 +119,8 @@ func (s scope) subquery(t *dataType) string {
 	from := s.source()
 	s.isPlain = true
 	if columns := ofClass(from.columns, t.class); len(columns) > 0 && s.chance(60) {
-		return fmt.Sprintf("(SELECT %s FROM %s WHERE id >= %s ORDER BY id LIMIT 1)", pick(s.dice, columns).name,
-			from.name, s.key())
+		return fmt.Sprintf("(SELECT %s FROM %s WHERE id >= %s%s LIMIT 1)", pick(s.dice, columns).name,
+			from.name, s.key(), from.orderBy())
 	}
 	if t.class > text {
 		return s.literal(t)
@@ -176,7 +176,8 @@ func (s scope) condition() string {
 func (s scope) filter(t table) string {
 	functions := s.functionsOf(intType())
 	return s.choose(
-		option{5, func() string { return "id = " + s.key() }},
+		option{5, func() string { return s.oneOf("id = "+s.key(), s.oneRow(t)) }},
+		option{when(t.hasCode, 4), func() string { return "c0 = " + pick(s.dice, t.columns[keyColumns].fit) }},
 		option{5, func() string {
 			test, key := s.oneOf("id", "k", "u")+s.comparison(), s.key()
 			// If a variable is NULL, a server finds only one NULL in a unique index.
@@ -199,6 +200,19 @@ func (s scope) filter(t table) string {
 			return s.reading(t).invocation(pick(s.dice, functions)) + s.comparison() + s.oneOf("k", "1", "3")
 		}},
 	)
+}
+
+// oneRow returns a condition that at most one row of t meets.
+func (s scope) oneRow(t table) string {
+	if t.hasRepeatedIDs {
+		return fmt.Sprint("id = ", s.key(), " AND k ", s.oneOf("= 1", "= 2", "= "+s.key()))
+	}
+	return "id = " + s.key()
+}
+
+// anyOrder returns an ORDER BY for the rows of t, in either direction.
+func (s scope) anyOrder(t table) string {
+	return " ORDER BY " + t.order(s.oneOf("%s", "%s", "%s DESC"))
 }
 
 // source returns a table to read.
@@ -244,17 +258,18 @@ func (s scope) query() string {
 	return "SELECT " + s.choose(
 		option{4, func() string { return s.item(s.anything()) + script.Optional(", "+s.item(s.anything())) }},
 		option{3, func() string {
-			return "id, " + s.item(row.anything()) + from + " ORDER BY id" + s.oneOf("", " DESC", " LIMIT 2")
+			return "id, " + s.item(row.anything()) + from + s.anyOrder(t) + s.oneOf("", "", " LIMIT 2")
 		}},
 		option{1, func() string { return "COUNT(*), SUM(k)" + from }},
 		option{1, func() string {
-			return "a.id, b.c0 FROM " + t.name + " a JOIN " + s.source().name + " b ON b.id = a.k WHERE a.id <> " +
-				s.key() + " ORDER BY a.id"
+			other := s.source()
+			return "a.id, b.c0 FROM " + t.name + " a JOIN " + other.name + " b ON b.id = a.k WHERE a.id <> " +
+				s.key() + " ORDER BY " + t.order("a.%s") + ", " + other.order("b.%s")
 		}},
 		option{when(len(pure) > 0, 3), func() string { return s.item(s.invocation(pick(s.dice, pure))) }},
 		option{when(len(pure) > 0, 6), func() string {
 			call := value{row.invocation(pick(s.dice, pure)), intType()}
-			return "id, " + s.item(s.oneOf(call.name, call.name, "CONCAT("+call.name+")")) + from + " ORDER BY id"
+			return "id, " + s.item(s.oneOf(call.name, call.name, "CONCAT("+call.name+")")) + from + t.orderBy()
 		}},
 		option{when(len(pure) > 0, 3), func() string {
 			return "id" + from + " ORDER BY " + row.invocation(pick(s.dice, pure)) + s.oneOf("", " DESC") + ", id" +
@@ -267,7 +282,7 @@ func (s scope) query() string {
 			return "k, MAX(" + row.invocation(pick(s.dice, integers)) + ")" + from + " GROUP BY k ORDER BY k"
 		}},
 		option{when(s.hasView, 5), func() string {
-			return s.oneOf("* FROM w ORDER BY id", "x FROM w WHERE id = "+s.key(),
+			return s.oneOf("* FROM w ORDER BY id, k", "x FROM w WHERE id = "+s.key()+" ORDER BY k",
 				"id FROM w WHERE x IS NOT NULL ORDER BY id")
 		}},
 	)
@@ -288,12 +303,13 @@ func (s scope) log() string {
 
 func (s scope) writeTo(target int) string {
 	t := s.tables[target]
-	// MySQL rejects a subquery on the target, and a trigger may write any later table.
+	// MySQL rejects a subquery on the target, and a trigger or cascade may write any later table.
 	s.firstRead, s.firstReadByCall = min(target+1, len(s.tables)-1), target+1
-	s.isPlain = s.isPlain || s.hasTriggers || s.firstRead == target
+	changesOthers := s.hasTriggers || t.cascades
+	s.isPlain = s.isPlain || changesOthers || s.firstRead == target
 	ignore := s.oneOf("", "", "", "", script.Optional("IGNORE "))
 	rows := func() string {
-		return " WHERE " + s.filter(t) + " ORDER BY id" + s.oneOf("", "", " DESC", " LIMIT 2")
+		return " WHERE " + s.filter(t) + s.anyOrder(t) + s.oneOf("", "", "", " LIMIT 2")
 	}
 	return s.choose(
 		option{5, func() string { return "INSERT " + ignore + s.insertion(target) }},
@@ -317,7 +333,7 @@ func (s scope) writeTo(target int) string {
 			return "UPDATE " + ignore + t.name + " SET " + s.assignment(t) + script.Optional(", "+s.assignment(t)) +
 				rows()
 		}},
-		option{1, func() string { return "UPDATE " + t.name + " SET " + s.assignment(t) + " WHERE id = " + s.key() }},
+		option{1, func() string { return "UPDATE " + t.name + " SET " + s.assignment(t) + " WHERE " + s.oneRow(t) }},
 		option{2, func() string { return "DELETE FROM " + t.name + rows() }},
 	)
 }
@@ -345,15 +361,19 @@ func (s scope) insertion(target int) string {
 		from := s.tables[s.IntN(target+1)]
 		row := s.reading(from)
 		items := join(columns[1:], func(c value) string { return row.expr(c.dataType) })
-		return fmt.Sprintf("%sSELECT %s FROM %s AS s WHERE %s ORDER BY s.id", into,
-			strings.TrimSuffix(fmt.Sprint("s.id + ", s.IntN(12), ", ", items), ", "), from.name, s.filter(from))
+		return fmt.Sprintf("%sSELECT %s FROM %s AS s WHERE %s ORDER BY %s", into,
+			strings.TrimSuffix(fmt.Sprint("s.id + ", s.IntN(12), ", ", items), ", "), from.name, s.filter(from),
+			from.order("s.%s"))
+	}
+	if s.chance(15) {
+		into, columns = "INTO "+t.name+" ", t.visibleColumns()
 	}
 	row := func() string {
 		return "(" + join(columns, func(c value) string {
 			switch {
 			case c.name == "id":
 				return s.oneOf(s.key(), fmt.Sprint(9+s.IntN(30)))
-			case s.chance(5):
+			case c.dataType == nil, s.chance(5):
 				return "DEFAULT"
 			}
 			return s.expr(c.dataType)
