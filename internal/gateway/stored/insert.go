@@ -561,7 +561,10 @@ func (ins *inserter) insertSQL(verb string, rows ...*row) (string, error) {
 	var columns []int
 	var names []string
 	for column := range ins.def.Columns {
-		isNamed := func(r *row) bool { return r.isWritten[column] || column == ins.auto && r.reservedID != 0 }
+		isNamed := func(r *row) bool {
+			hasValue := r.isWritten[column] || column == ins.auto && r.reservedID != 0
+			return hasValue || ins.needsWordDefault(r, column)
+		}
 		if slices.ContainsFunc(rows, isNamed) {
 			columns, names = append(columns, column), append(names, ins.def.Columns[column].Name)
 		}
@@ -586,6 +589,16 @@ func (ins *inserter) insertSQL(verb string, rows ...*row) (string, error) {
 	}
 	return fmt.Sprintf("%s INTO %s %s (%s) VALUES %s", verb, ins.table, ins.x.Partition.Text(ins.sql.Text),
 		catalog.Idents(names), strings.Join(tuples, ", ")), nil
+}
+
+// needsWordDefault reports whether an INSERT must give DEFAULT to a required column that has no
+// value. That stores the same as omitting it, with the same warning. But if the table has a BEFORE
+// trigger, even an inert one, MySQL's cached table would keep an omitted column marked as NULL, and
+// reject later writes of any session.
+func (ins *inserter) needsWordDefault(r *row, column int) bool {
+	wouldStayNull := !ins.mariaDB && ins.hasTriggers("BEFORE", "INSERT") && ins.isMissing(r, column)
+	// That mark makes one server fail an upsert which assigns the column. The shard does the same.
+	return wouldStayNull && !slices.Contains(ins.updated, column)
 }
 
 // flush stores the batch and fires its AFTER triggers.

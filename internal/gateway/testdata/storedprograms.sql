@@ -699,3 +699,14 @@ CALL p('', 'a', 'b')
 @section refused invalid text for a binary result without strict mode on MySQL
 SET sql_mode = ''; CREATE FUNCTION f() RETURNS BINARY(3) READS SQL DATA BEGIN DECLARE e ENUM('b','a'); DECLARE x FLOAT DEFAULT 1.5; DO (SELECT COUNT(*) FROM t); RETURN IF(e <> e, IF(e <=> e, x, e), COALESCE(x'00ff80', 'a')); END
 @mysql SELECT f()
+
+@section a missing value does not make the shard reject later writes
+SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON odd FOR EACH ROW INSERT INTO u VALUES (NEW.n + 10, 1, 'x')
+SET sql_mode = ''
+BEGIN
+INSERT INTO odd (id, n, at) VALUES (1, 1, '2020-02-29 12:00:00')
+INSERT INTO odd (id, n) VALUES (1, 2) ON DUPLICATE KEY UPDATE n = 3
+UPDATE odd SET at = '2021-01-01 00:00:00' WHERE id = 1
+INSERT INTO odd (id, n) VALUES (2, 4), (3, 5)
+UPDATE odd SET at = '2022-01-01 00:00:00' WHERE id = 2
+COMMIT
