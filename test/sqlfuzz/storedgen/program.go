@@ -223,14 +223,34 @@ func (g *generator) addTrigger(target int, timing, event string) {
 		if event != "INSERT" {
 			s.readable = append(s.readable, value{"OLD." + c.name, c.dataType})
 		}
+		keepsValue := c.name == "id" && t.isParent
 		switch column := (value{"NEW." + c.name, c.dataType}); {
 		case event == "DELETE":
-		case timing == "BEFORE":
+		case timing == "BEFORE" && !keepsValue:
 			s = s.with(column)
 		default:
 			s.readable = append(s.readable, column)
 		}
 	}
+	var complete []string // the rows in which the server has computed all values
+	if event != "INSERT" {
+		complete = append(complete, "OLD.")
+	}
+	if event != "DELETE" && timing == "AFTER" {
+		complete = append(complete, "NEW.")
+	}
+	for _, row := range complete {
+		for _, c := range t.computed {
+			s.readable = append(s.readable, value{row + c.name, c.dataType})
+		}
+	}
+	last := scope.log
+	if t.hasSerial && complete != nil && g.chance(50) {
+		last = func(s scope) string {
+			return fmt.Sprintf("SET @trace = CONCAT_WS(' ', @trace, (SELECT id FROM %s WHERE %s = %s%[2]s)); %[4]s",
+				t.name, serial, pick(g.dice, complete), s.log())
+		}
+	}
 	g.define(fmt.Sprintf("TRIGGER g%d %s %s ON %s FOR EACH ROW %s", g.next(), timing, event, t.name,
-		s.block(min(g.size, 4), scope.log)))
+		s.block(min(g.size, 4), last)))
 }

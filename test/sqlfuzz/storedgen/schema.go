@@ -7,7 +7,7 @@
 //     errors. It does not read the table that its statement writes.
 //   - A user variable that a program reads keeps its type. MySQL remembers its first type.
 //   - A trigger or cascade changes only tables with a higher number than its own.
-//   - Nothing reads the value of an AUTO_INCREMENT column, which may have gaps.
+//   - The value of an AUTO_INCREMENT column, which may have gaps, only serves to find its row.
 //
 // Every loop counts its rounds, and every recursion its calls, so a program ends.
 // The text has the marks of package script.
@@ -46,7 +46,7 @@ func (t *dataType) isLong() bool {
 }
 
 // isKey reports whether the type is intType or an idType, whose values are mostly small.
-func (t *dataType) isKey() bool { return t.class == integer && slices.Contains(t.fit, "12") }
+func (t *dataType) isKey() bool { return slices.Equal(t.fit, intType().fit) }
 
 func list(values string) []string { return strings.Split(values, "|") }
 

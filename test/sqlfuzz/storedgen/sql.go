@@ -326,8 +326,8 @@ func (s scope) writeTo(target int) string {
 			if s.IsMariaDB && slices.Contains(t.nullableWithDefault, c) {
 				inserted = "COALESCE(" + inserted + ", " + column.fit[0] + ")"
 			}
-			return "INSERT " + ignore + s.insertion(target) + " ON DUPLICATE KEY UPDATE " +
-				s.oneOf(c+" = "+inserted, "k = "+t.name+".k + 1", "u = "+s.key(), "id = "+t.name+".id + 10")
+			return "INSERT " + ignore + s.insertion(target) + " ON DUPLICATE KEY UPDATE " + s.oneOf(c+" = "+inserted,
+				"k = COALESCE("+t.name+".k, 0) + 1", "u = "+s.key(), t.raiseID())
 		}},
 		option{5, func() string {
 			return "UPDATE " + ignore + t.name + " SET " + s.assignment(t) + script.Optional(", "+s.assignment(t)) +
@@ -338,8 +338,19 @@ func (s scope) writeTo(target int) string {
 	)
 }
 
+// raiseID returns an assignment that gives a row another id. In a parent, no row has that id yet.
+func (t table) raiseID() string {
+	if t.isParent {
+		return "id = " + t.name + ".id + 100"
+	}
+	return "id = " + t.name + ".id + 10"
+}
+
 func (s scope) assignment(t table) string {
 	c := pick(s.dice, t.columns)
+	if c.name == "id" && t.isParent {
+		return t.raiseID()
+	}
 	if s.chance(60) {
 		// After a lenient INSERT has omitted such a column of a table with a BEFORE trigger, MySQL
 		// reads it as NULL in its own assignment.
@@ -354,7 +365,10 @@ func (s scope) assignment(t table) string {
 // insertion returns an INSERT from the word INTO on.
 func (s scope) insertion(target int) string {
 	t := s.tables[target]
-	columns := slices.DeleteFunc(slices.Clone(t.columns), func(c value) bool { return c.name != "id" && s.chance(20) })
+	columns := slices.DeleteFunc(slices.Clone(t.columns), func(c value) bool {
+		identifiesRow := c.name == "id" || c.name == "c0" && t.hasCode
+		return !identifiesRow && s.chance(20)
+	})
 	into := "INTO " + t.name + " (" + names(columns) + ") "
 	if s.chance(20) {
 		// The source is no table that the target's triggers write.

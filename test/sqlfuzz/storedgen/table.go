@@ -8,11 +8,13 @@ import (
 	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
 )
 
-// table has the integer columns id, k and u, and the columns c0 to c2 of any type. Programs name no
-// others. Its definition may have them in any order.
+// table has the integer columns id, k and u, and the columns c0 to c2 of any type. Its definition
+// may have further columns, and all in any order.
 type table struct {
 	name    string
 	columns []value
+	// computed has the columns whose values only a server sets. Triggers may read them.
+	computed []value
 	// visible has the names of the columns for which an INSERT without a list needs values.
 	visible []string
 	// required has the names of the NOT NULL columns without a default, except id.
@@ -21,10 +23,15 @@ type table struct {
 	nullableWithDefault []string
 	// hasRepeatedIDs is true if only id and k together identify a row. Otherwise id does.
 	hasRepeatedIDs bool
+	// hasSerial is true if the primary key is the column serial.
+	hasSerial bool
 	// hasCode is true if c0 has one of the codeTypes and a unique key.
 	hasCode bool
 	// cascades is true if a foreign key passes its changes on to a later table.
 	cascades bool
+	// isParent is true if a foreign key refers to id. A new id that is also a duplicate could then
+	// violate two constraints, of which a write may report either. Writes therefore only raise it.
+	isParent bool
 	ids      []int // of the initial rows
 }
 
@@ -54,14 +61,10 @@ func (t table) visibleColumns() (columns []value) {
 	return columns
 }
 
-// idType returns a type for the column id.
+// idType returns a type for the column id. It has the values of intType, although -1 may not fit.
 func idType(d dice) *dataType {
 	t := intType()
 	t.sql = d.oneOf("INT", "INT", "INT", "BIGINT", "INT UNSIGNED", "BIGINT UNSIGNED")
-	if strings.HasSuffix(t.sql, "UNSIGNED") {
-		t.fit = slices.DeleteFunc(t.fit, func(v string) bool { return v == "-1" })
-		t.edgy = append(t.edgy, "-1")
-	}
 	return t
 }
 
@@ -88,7 +91,6 @@ type tableBuilder struct {
 	// shardingKeys has the columns by which the table may be sharded, the likely ones repeatedly.
 	shardingKeys []string
 	notNull      []string
-	hasSerial    bool
 	// parent is nil, or the table to whose id the column reference refers.
 	parent    *table
 	reference string
@@ -179,7 +181,7 @@ func (b *tableBuilder) addForeignKey(parent *table, mayCascade bool) {
 	if parent.hasRepeatedIDs {
 		return
 	}
-	b.parent, b.reference = parent, b.oneOf("k", "u")
+	b.parent, b.reference, parent.isParent = parent, b.oneOf("k", "u"), true
 	actions := ""
 	if mayCascade && b.chance(75) {
 		parent.cascades = true
@@ -227,8 +229,10 @@ func (b *tableBuilder) addColumn(name string) {
 	case !c.isLong() && b.chance(50):
 		attributes += " DEFAULT " + pick(b.dice, c.fit)
 	}
-	// MariaDB requires a default for an invisible column.
-	if attributes != " NOT NULL" && b.chance(8) {
+	// MariaDB requires a default for an invisible column. MySQL's INSERT without a list of columns
+	// ignores one that is an expression.
+	mayBeInvisible := attributes != " NOT NULL" && (b.IsMariaDB || !strings.Contains(attributes, "DEFAULT ("))
+	if mayBeInvisible && b.chance(8) {
 		attributes += invisible
 	}
 	b.define(c, attributes)
@@ -264,10 +268,17 @@ func (b *tableBuilder) define(c value, attributes string) {
 
 // addComputed may add columns whose values only a server computes.
 func (b *tableBuilder) addComputed() {
+	add := func(name, sql, attributes string) {
+		b.definitions = append(b.definitions, name+" "+sql+attributes)
+		// Without a key, gateways refuse a trigger that reads the new value.
+		if slices.Contains(b.notNull, "id") {
+			t := b.types[slices.IndexFunc(b.types, func(t *dataType) bool { return t.sql == sql })]
+			b.computed = append(b.computed, value{name, t})
+		}
+	}
 	// MySQL sets the time when NULL replaces NULL in a column that has a default.
 	if b.chance(25) && (b.IsMariaDB || len(b.nullableWithDefault) == 0) {
-		b.definitions = append(b.definitions,
-			"changed TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP")
+		add("changed", "TIMESTAMP", " NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP")
 	}
 	// The servers allow no cascade into a column that a stored column uses.
 	if b.chance(25) && b.parent == nil {
@@ -276,7 +287,7 @@ func (b *tableBuilder) addComputed() {
 		if b.IsMariaDB {
 			total = "k + u"
 		}
-		b.definitions = append(b.definitions, "total BIGINT AS ("+total+") "+b.oneOf("STORED", "VIRTUAL"))
+		add("total", "BIGINT", " AS ("+total+") "+b.oneOf("STORED", "VIRTUAL"))
 	}
 }
 
