@@ -123,7 +123,8 @@ func (s *splitter) trackDepth() {
 }
 
 // opensBlock reports whether IF or REPEAT starts a compound statement, as opposed to a function
-// call with several arguments or IF [NOT] EXISTS name.
+// call or IF [NOT] EXISTS name. A condition can have commas in parentheses too, as a subquery or a
+// row does.
 func (s *splitter) opensBlock() bool {
 	ahead := s.l
 	next, after := s.t[1], s.t[2]
@@ -134,10 +135,12 @@ func (s *splitter) opensBlock() bool {
 	if next.word == "EXISTS" {
 		return after.word == "("
 	}
-	if s.t[1].word != "(" {
+	startsStatement := s.prev == ";" || s.prev == "BEGIN"
+	hasQuery := isOneOf(s.t[2].word, "SELECT", "WITH", "TABLE")
+	if s.t[1].word != "(" || startsStatement || hasQuery {
 		return true
 	}
-	depth := 1
+	depth, items := 1, 1
 	for t := s.t[2]; t.kind != kindEOF && depth > 0 && depth < maxDepth; t, _ = ahead.next() {
 		// Parse rejects deeper nesting anyway.
 		switch t.word {
@@ -147,9 +150,13 @@ func (s *splitter) opensBlock() bool {
 			depth--
 		case ",":
 			if depth == 1 {
-				return false
+				items++
 			}
 		}
 	}
-	return true
+	arguments := 3
+	if s.t[0].word == "REPEAT" {
+		arguments = 2
+	}
+	return items != arguments
 }

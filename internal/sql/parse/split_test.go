@@ -45,6 +45,12 @@ func TestSplit(t *testing.T) {
 			want: "create definer=`a`@`b` event if not exists e on schedule every 1 day do begin delete from t; " +
 				"end|select 2",
 		},
+		{src: "create procedure p() if (select a from t order by a, b, c limit 1) then do 1; end if; select 2",
+			want: "create procedure p() if (select a from t order by a, b, c limit 1) then do 1; end if|select 2"},
+		{src: "create procedure p() if (a, b) = (1, 2) then do if((select 1), 2, 3); end if; select 2",
+			want: "create procedure p() if (a, b) = (1, 2) then do if((select 1), 2, 3); end if|select 2"},
+		{src: "create procedure p() begin if (a, b, c) in (table t) then do 1; end if; end; select 2",
+			want: "create procedure p() begin if (a, b, c) in (table t) then do 1; end if; end|select 2"},
 		{src: "begin not atomic select 1; for i in 1..3 do select i; end for; end; select 2",
 			want: "begin not atomic select 1; for i in 1..3 do select i; end for; end|select 2", mode: maria},
 		{
