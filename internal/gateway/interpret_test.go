@@ -21,6 +21,7 @@ func TestStoredCode(t *testing.T) {
 		t.Run("sequence of another database", b.sequenceOfOtherDatabase)
 		t.Run("repeated keys", b.codeOnRepeatedKeys)
 		t.Run("old snapshot", b.codeInOldSnapshot)
+		t.Run("locks of functions", b.functionsLockInWrites)
 		t.Run("digests", b.digestsOfDefiner)
 	})
 }

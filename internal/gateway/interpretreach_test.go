@@ -116,6 +116,45 @@ func (b *fixture) codeInOldSnapshot(t *testing.T) {
 	expectAll(t, c, "UPDATE priced SET v = current_rate()", "COMMIT", "SELECT v FROM priced => 202")
 }
 
+// functionsLockInWrites checks functions that a server could run, in the writes whose rows the
+// gateway selects with a query. There, a server would let them read an old snapshot without locks.
+func (b *fixture) functionsLockInWrites(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	c, other := connect(t, b.addr, "code"), connect(t, b.addr, "code")
+	expectAll(t, c, "CREATE TABLE buyer (id int PRIMARY KEY, total int) SHARD BY (id)",
+		"CREATE TABLE purchase (buyer int, amount int, flag int, PRIMARY KEY (buyer, amount)) SHARD BY (buyer)",
+		"CREATE TABLE bill (buyer int PRIMARY KEY, total int) SHARD BY (buyer)",
+		"CREATE TABLE tax (id int PRIMARY KEY, n int) SHARD BY REFERENCE", "INSERT INTO tax VALUES (1, 0)",
+		"CREATE FUNCTION spent(who int) RETURNS int READS SQL DATA "+
+			"RETURN (SELECT COALESCE(SUM(amount), 0) FROM purchase WHERE buyer = who)",
+		"CREATE FUNCTION tax_rate() RETURNS int READS SQL DATA RETURN (SELECT n FROM tax WHERE id = 1)",
+		"CREATE VIEW spending AS SELECT id, spent(id) AS spent FROM buyer",
+		"CREATE PROCEDURE count_buyers() BEGIN DECLARE n int DEFAULT (SELECT COUNT(*) FROM buyer WHERE spent(id) > 0); "+
+			"INSERT INTO bill VALUES (1, n); END",
+		"INSERT INTO buyer VALUES (1, 0), (4, 0)")
+	for write, check := range map[string]string{
+		"INSERT INTO bill SELECT id, spent(id) FROM buyer":    "SELECT SUM(total) FROM bill => 120",
+		"INSERT INTO bill SELECT id, spent FROM spending":     "SELECT SUM(total) FROM bill => 120",
+		"DELETE FROM buyer WHERE spent(id) = 0":               "SELECT COUNT(*) FROM buyer => 2",
+		"UPDATE buyer SET total = spent(id) + tax_rate()":     "SELECT SUM(total) FROM buyer => 122",
+		"UPDATE buyer SET total = 1 WHERE tax_rate() > 0":     "SELECT SUM(total) FROM buyer => 2",
+		"UPDATE purchase SET flag = 1 WHERE spent(buyer) > 0": "SELECT SUM(flag) FROM purchase => 2",
+		"CALL count_buyers()":                                 "SELECT total FROM bill => 2",
+	} {
+		t.Run(write, func(t *testing.T) {
+			expectAll(t, other, "DELETE FROM purchase", "UPDATE tax SET n = 0")
+			expectAll(t, c, "BEGIN", "SELECT COUNT(*) FROM purchase => 0")
+			defer mustExec(t, c, "ROLLBACK")
+			expectAll(t, other, "INSERT INTO purchase VALUES (1, 50, 0), (4, 70, 0)", "UPDATE tax SET n = 1")
+			expectAll(t, c, write, check)
+		})
+	}
+	// The function must also wait for a row that is not committed yet.
+	expectAll(t, other, "DELETE FROM purchase", "BEGIN", "INSERT INTO purchase VALUES (1, 50, 0)")
+	expectAll(t, c, "SET innodb_lock_wait_timeout = 1", "1205 DELETE FROM buyer WHERE spent(id) = 0")
+	expectAll(t, other, "ROLLBACK")
+}
+
 // digestsOfDefiner checks that a caller cannot list the statements of another user's code.
 func (b *fixture) digestsOfDefiner(t *testing.T) {
 	testenv.Require(t, testenv.Full)

@@ -49,6 +49,7 @@ var roundedColumns = []struct {
 var roundedTerms = []string{
 	"$c = $k", "$c = $k", "$k <=> $c", "$c IN ($k)", "$c BETWEEN $k AND $k", "($c, 1) = ($k, 1)",
 	"$c = $k OR $c IS NULL AND id < 0", "$c = $k AND RAND() < 2 OR $c IS NULL AND id < 0",
+	"$c = $k AND RAND() < 2 OR $c = $k AND RAND() < 3",
 	"NOT ($c <> $k)", "NOT ($c NOT IN ($k))", "NOT ($c NOT BETWEEN $k AND $k)", "NOT ($c <> $k OR id < 0)",
 	"$c = (SELECT $k)", "$c = ANY (SELECT $k)", "$c IN (SELECT $k)", "NOT ($c <> ALL (SELECT $k))",
 	"$c = COALESCE($k)", "$c = (SELECT $k FROM single)", "$c IN (SELECT $k FROM single)",

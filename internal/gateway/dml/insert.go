@@ -203,8 +203,8 @@ func (ins *inserter) writeValues(ctx context.Context, values [][]plan.InsertValu
 		return ins.write(ctx, rows)
 	}
 	// Staging evaluates all rows before any is written, but a row must see what the triggers of the
-	// earlier rows have assigned.
-	if ins.op.ReadsTriggerVariable && len(values) > 1 {
+	// earlier rows have assigned, and a trigger must not see what later rows assign.
+	if ins.op.SharesTriggerVariable && len(values) > 1 {
 		return ins.executor.Atomic(ctx, true, func() error {
 			for row := range slices.Chunk(values, 1) {
 				if err := ins.writeValues(ctx, row); err != nil {

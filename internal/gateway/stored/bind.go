@@ -1,6 +1,7 @@
 package stored
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/rand"
 	"crypto/sha256"
@@ -127,7 +128,7 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		} else {
 			changed = append(changed, ref.Span)
 		}
-		edits.Replace(ref.Span, " "+sql+" ")
+		edits.Replace(ref.Span, " "+callForArrow(&edits, s, ref.Span)+sql+" ")
 	}
 	if !r.mariaDB {
 		deferTimeChecks(&edits, s)
@@ -141,6 +142,27 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 	}
 	r.back.SetTextPublic(r.userChanges > 0 && r.hasPublicText(s, env))
 	return edits.Apply(nil, s.Text), nil
+}
+
+// callForArrow turns v->'$.a' or v->>'$.a' into a call of JSON_EXTRACT, because only a name can
+// precede those operators. It returns the text that must precede the variable, which is "" if no
+// such operator follows.
+func callForArrow(edits *parse.Edits, s *program.SQL, variable parse.Span) (opening string) {
+	if !bytes.Contains(s.Text[variable.End:], []byte("->")) { // spares most statements the search
+		return ""
+	}
+	x, isBinary := parentOf(s.Tree, variable).(*parse.Binary)
+	isArrow := isBinary && (x.Op == "->" || x.Op == "->>")
+	if !isArrow || x.Left.Range() != variable {
+		return ""
+	}
+	opening, closing := "JSON_EXTRACT(", ")"
+	if x.Op == "->>" {
+		opening, closing = "JSON_UNQUOTE(JSON_EXTRACT(", "))"
+	}
+	path := x.Right.Range()
+	edits.Replace(parse.Span{Start: variable.End, End: path.End}, ", "+string(path.Text(s.Text))+closing)
+	return opening
 }
 
 // comparesAsDecimal reports whether MySQL compares an expression of a DECIMAL variable with a

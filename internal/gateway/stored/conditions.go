@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
 )
 
@@ -75,7 +76,11 @@ var ErrSessionEnds = errors.New("the session has ended")
 // so the code must not go on as if that had failed for a reason of its own.
 func isFatal(err error) bool {
 	_, isDenied := errors.AsType[*backend.DeniedCallError](err)
-	if isDenied || errors.Is(err, ErrSessionEnds) || errors.Is(err, errDefinitionChanged) {
+	_, isMiswritten := errors.AsType[*miswrittenError](err)
+	if isDenied || isMiswritten {
+		return true
+	}
+	if errors.Is(err, ErrSessionEnds) || errors.Is(err, errDefinitionChanged) {
 		return true
 	}
 	if _, isSignaled := errors.AsType[*signalError](err); isSignaled {
@@ -94,6 +99,34 @@ func isFatal(err error) bool {
 // or changed. Correct code never has these errors, so it does not rely on a handler for them.
 func mayComeFromRewriting(err *wire.MySQLError) bool {
 	return errno.Is(err, errno.AmbiguousName, errno.NonUniqueTable, errno.UnresolvedTableLock, errno.DuplicateTableLock)
+}
+
+// miswrittenError is a syntax error in a step. A server has accepted the code when it was created,
+// so the gateway has caused that error by putting values into the text.
+type miswrittenError struct{ error }
+
+func (e *miswrittenError) Unwrap() error { return e.error }
+
+// markMiswritten returns the error of a step, as a *miswrittenError if it is one.
+func markMiswritten(err error, sql []byte, mode parse.Mode) error {
+	_, isSignaled := errors.AsType[*signalError](err)
+	if err == nil || isSignaled || numberOf(err) != errno.Syntax {
+		return err
+	}
+	// In these, a server parses text that the code has computed.
+	parsesValue := func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.PrepareStmt, *parse.ExecuteStmt, *parse.CallStmt, *parse.OtherStmt:
+			return true
+		case *parse.FuncCall:
+			return x.Name == "MATCH"
+		}
+		return false
+	}
+	if tree, parseErr := parse.Parse(sql, mode); parseErr == nil && contains(tree, parsesValue) {
+		return err
+	}
+	return &miswrittenError{err}
 }
 
 func isOutage(e *errcode.Error) bool {

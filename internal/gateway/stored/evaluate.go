@@ -2,6 +2,7 @@ package stored
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"strings"
 
@@ -196,6 +197,7 @@ func (r *Runner) readRow(query *program.SQL, env environment, to []*catalog.Type
 	defer r.asExpression()()
 	defer r.keepCounts()()
 	defer r.noteFunctions(query)
+	defer r.watchInsertID(query)()
 	sql, err := r.bind(query, env, r.locksReads)
 	if err != nil {
 		return nil, err
@@ -229,6 +231,33 @@ func (r *Runner) readRow(query *program.SQL, env environment, to []*catalog.Type
 		err = raise(errno.OperandColumns, "Operand should contain 1 column(s)")
 	}
 	return row, err
+}
+
+// watchInsertID returns a function that sets hasInsertIDArgument if query has meanwhile called
+// LAST_INSERT_ID(x).
+func (r *Runner) watchInsertID(query *program.SQL) (end func()) {
+	uses := props.UsesOf(query.Tree, r.back.Mode)
+	if uses&props.SetsLastInsertID == 0 {
+		return func() {}
+	}
+	// The call may assign the value that the session has already. Unless the query reads that
+	// value, it therefore starts with one that no table has.
+	last := r.session.Last()
+	earlier := last.InsertID
+	mayReadValue := uses&(props.UsesLastInsertID|props.CallsStored) != 0
+	if !mayReadValue {
+		last.InsertID = math.MaxUint64 - 1
+		r.session.SetLast(last)
+	}
+	return func() {
+		after := r.session.Last()
+		if mayReadValue || after.InsertID != last.InsertID {
+			r.hasInsertIDArgument = true
+			return
+		}
+		after.InsertID = earlier
+		r.session.SetLast(after)
+	}
 }
 
 // text returns the value of an expression as UTF-8. ok is false if it is NULL.

@@ -690,7 +690,8 @@ func (r *Runner) queryOfView(database string, view *catalog.Table) (string, erro
 	})
 	// The literals get the session's collation instead of the view's.
 	comparesAlike := strings.HasSuffix(dialect.Collation, "_ci") == strings.HasSuffix(view.View.Collation, "_ci")
-	readsAlike := (isASCII(text) || dialect.Client == "utf8mb4") && !r.back.Mode.NoBackslashEscapes
+	changesLiterals := r.back.Mode.NoBackslashEscapes || dialect.HasMode("EMPTY_STRING_IS_NULL")
+	readsAlike := (isASCII(text) || dialect.Client == "utf8mb4") && !changesLiterals
 	if hasStrings && (!comparesAlike || !readsAlike) {
 		return "", refuse("view " + view.Name + " in a session whose strings differ from those of its creator")
 	}

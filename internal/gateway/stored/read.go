@@ -289,7 +289,12 @@ func toTypes(types ...*catalog.Type) func(int) []*catalog.Type {
 const allRows = uint64(math.MaxUint64)
 
 // read returns the exact values of a query.
-func (r *Runner) read(q reading) (*rowSet, error) {
+func (r *Runner) read(q reading) (_ *rowSet, err error) {
+	restoreResults, err := r.vars.ShowCharsets()
+	defer func() { err = cmp.Or(err, restoreResults()) }()
+	if err != nil {
+		return nil, err
+	}
 	dialect, err := r.vars.Dialect()
 	if err != nil {
 		return nil, err

@@ -163,6 +163,9 @@ type Runner struct {
 	hasSignaled bool
 	// hasLostRowCount is true while ROW_COUNT() should describe a statement in a function.
 	hasLostRowCount bool
+	// hasInsertIDArgument is true if the running write has called LAST_INSERT_ID(x). As on a
+	// server, the statements of a trigger or function make it false again.
+	hasInsertIDArgument bool
 	// lastingWrites counts the steps that no rollback undoes, and that must not be repeated.
 	lastingWrites int
 	// hasSkippedHandler is true once an error has ended a procedure in spite of its handler.
@@ -304,6 +307,7 @@ func (r *Runner) run(step Step) Outcome {
 		}
 	}
 	out := r.runMasked(step)
+	out.Err = markMiswritten(out.Err, step.SQL, r.back.Mode)
 	if out.OutlastsRollback {
 		r.lastingWrites++
 	}
@@ -527,6 +531,7 @@ func (r *Runner) partOfStatement(kind string, used []string, run func() error) e
 	defer r.beginSavepointLevel()()
 	defer func() {
 		r.within, r.used = within, outer
+		r.hasInsertIDArgument = false
 		if kind == "trigger" { // a server does not restore it, so the next trigger sees it
 			last.RowCount = r.session.Last().RowCount
 		}

@@ -155,7 +155,7 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 	r.isInStrictWrite = r.isInStrictWrite || w.isStrict && !r.mariaDB
 	earlierID := r.session.Last().InsertID
 	err = w.withFirstError(func() error {
-		*sums = totals{}
+		*sums, r.hasInsertIDArgument = totals{}, false
 		w.returned.reset()
 		var err error
 		switch x := tree.(type) {
@@ -254,7 +254,9 @@ func (w *writer) response(tree parse.Statement, earlierID uint64) wire.OK {
 		last.InsertID = w.generatedID
 		w.session.SetLast(last)
 	}
-	if w.generatedID != 0 || last.InsertID != earlierID { // the latter after LAST_INSERT_ID(expression)
+	// The selection of the rows can have called LAST_INSERT_ID(x) too.
+	hasArgument := w.hasInsertIDArgument || last.InsertID != earlierID && len(w.triggers) == 0
+	if w.generatedID != 0 || hasArgument {
 		ok.InsertID = last.InsertID
 	}
 	switch x := tree.(type) {
@@ -647,15 +649,20 @@ func (w *writer) eachSelected(query []byte, rows *rowSet, f func([]datum) error)
 		if !slices.ContainsFunc(tokens, isName) && len(w.op.Views) == 0 {
 			continue
 		}
-		if rows.count() > 1 && slices.Contains(function.Reads, w.target.Database.Name+"."+w.def.Name) {
+		readsTarget := slices.Contains(function.Reads, w.target.Database.Name+"."+w.def.Name)
+		if rows.count() > 1 && readsTarget && !w.leavesFunctionsAlone() {
 			return refuse("function " + function.Def.Name + " in the selection of rows for a table that it reads")
 		}
 		for _, table := range function.Reads {
 			writes[table] = w.writes[table]
 		}
 	}
-	for _, t := range tokens {
-		if name := strings.ToLower(t.Variable); name != "" && !strings.HasPrefix(name, hiddenPrefix) {
+	variables, err := w.variablesOfSelection(query, rows)
+	if err != nil {
+		return err
+	}
+	for _, name := range variables {
+		if !strings.HasPrefix(name, hiddenPrefix) {
 			values[name] = w.vars.User()[name]
 		}
 	}
@@ -672,4 +679,38 @@ func (w *writer) eachSelected(query []byte, rows *rowSet, f func([]datum) error)
 		}
 		return f(row)
 	})
+}
+
+// variablesOfSelection returns the user variables that a query and its functions use. It refuses
+// the write if a trigger should see what the query has assigned for its row, because the query has
+// evaluated all rows by then.
+func (w *writer) variablesOfSelection(query []byte, rows *rowSet) ([]string, error) {
+	if rows.count() < 2 {
+		return nil, nil
+	}
+	tree, err := w.parseQuery(query)
+	if err != nil {
+		return nil, err
+	}
+	env := w.st.Plan.Env.Props()
+	selection := props.Statement{Src: query, Tree: tree, Class: plan.Read}
+	effects := env.EffectsOf(selection, props.UsesOf(tree, w.back.Mode))
+	if effects == nil {
+		return nil, nil
+	}
+	assignments := &props.Effects{Assigned: effects.Assigned}
+	for _, t := range w.triggers {
+		body := props.Statement{Src: []byte(t.Body), Class: plan.Other, Database: w.target.Database.Name}
+		if assignments.SharesVariable(env.EffectsOf(body, 0)) {
+			return nil, refuse("a variable that the selection of rows assigns, if their triggers use it")
+		}
+	}
+	return effects.Variables, nil
+}
+
+// leavesFunctionsAlone reports whether the write is known to change no column that its functions
+// read.
+func (w *writer) leavesFunctionsAlone() bool {
+	hasOtherWrites := len(w.triggers) > 0 || len(w.op.Views) > 0
+	return !hasOtherWrites && w.st.Plan.Env.Props().CanEvaluateFirst(w.sql.Tree, w.sql.Text)
 }

@@ -1505,3 +1505,65 @@ CREATE TABLE pr_enum (e enum('a', 'b') DEFAULT 'a', k int DEFAULT 1 UNIQUE, v in
 CREATE TRIGGER pr_enum_in AFTER INSERT ON pr_enum FOR EACH ROW INSERT INTO pr_log VALUES (NEW.k + 3, 'insert')
 INSERT IGNORE INTO pr_enum VALUES ('none', 1, NULL)
 INSERT INTO pr_enum (k) VALUES (1) ON DUPLICATE KEY UPDATE v = 7
+
+@section the JSON operators on variables
+CREATE TABLE ar_log (k int, what varchar(30)) /*!999999 SHARD BY (k) */
+CREATE TABLE ar (k int PRIMARY KEY, j json, name varchar(30)) /*!999999 SHARD BY (k) */
+@mysql CREATE TRIGGER ar_in AFTER INSERT ON ar FOR EACH ROW BEGIN
+  DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END;
+  IF NEW.j->'$.count' > 1 THEN INSERT INTO ar_log VALUES (NEW.k + 3, NEW.j->>'$.n'); END IF;
+  END
+@mysql CREATE TRIGGER ar_up AFTER UPDATE ON ar FOR EACH ROW INSERT INTO ar_log VALUES (NEW.k + 3, OLD.j -> '$.n')
+@mysql INSERT INTO ar VALUES (1, '{"n": "é", "count": 2}', NULL), (4, '{"n": "b", "count": 1}', NULL), (2, NULL, NULL)
+@mysql UPDATE ar SET j = JSON_SET(j, '$.n', 'c'), name = j->>'$.n' WHERE k = 1
+@mysql INSERT INTO ar VALUES (4, '{"n": "d"}', NULL) AS added ON DUPLICATE KEY UPDATE name = added.j->>'$.n'
+@mysql CREATE PROCEDURE ar_name(doc json, raw text) BEGIN
+  UPDATE ar SET name = CONCAT(doc->>'$.n', raw->'$[1]') WHERE k < 5 ORDER BY k;
+  SELECT doc->>'$.n', doc->'$.n' AS quoted, raw->>'$[0]' = 'X' FROM ar ORDER BY k;
+  END
+@mysql CALL ar_name('{"n": "p"}', '["x", 2.5]')
+
+@section the argument of LAST_INSERT_ID
+CREATE TABLE li_log (k int) /*!999999 SHARD BY (k) */
+CREATE TABLE li (k int PRIMARY KEY, n int) /*!999999 SHARD BY (k) */
+CREATE TRIGGER li_in AFTER INSERT ON li FOR EACH ROW INSERT INTO li_log VALUES (NEW.k + 3)
+INSERT INTO li VALUES (1, 0), (4, 0)
+INSERT INTO li VALUES (4, 0) ON DUPLICATE KEY UPDATE k = LAST_INSERT_ID(k)
+INSERT INTO li VALUES (4, 0) ON DUPLICATE KEY UPDATE k = LAST_INSERT_ID(k)
+INSERT INTO li VALUES (4, 0) ON DUPLICATE KEY UPDATE k = IF(n > 0, LAST_INSERT_ID(k), k)
+SELECT LAST_INSERT_ID()
+INSERT INTO li VALUES (2, LAST_INSERT_ID(7))
+CREATE TRIGGER li_up AFTER UPDATE ON li FOR EACH ROW INSERT INTO li_log VALUES (NEW.k + 3)
+UPDATE li SET n = LAST_INSERT_ID(n + 1) WHERE k = 1
+SELECT LAST_INSERT_ID()
+
+@section a user variable that the values share with a trigger
+CREATE TABLE sv_source (k int PRIMARY KEY)
+INSERT INTO sv_source VALUES (1), (2), (4)
+CREATE TABLE sv (k int PRIMARY KEY, n int) /*!999999 SHARD BY (k) */
+CREATE TRIGGER sv_in BEFORE INSERT ON sv FOR EACH ROW SET NEW.n = @n
+CREATE FUNCTION sv_next() RETURNS int NO SQL BEGIN SET @n = @n + 1; RETURN @n; END
+CREATE FUNCTION sv_value() RETURNS int NO SQL RETURN @n
+SET @n = 0
+@refused INSERT INTO sv SELECT @n := @n + 1, 0 FROM sv_source
+INSERT INTO sv VALUES (sv_next(), 0), (sv_next(), 0)
+CREATE TABLE sv_fired (k int PRIMARY KEY, n int) /*!999999 SHARD BY (k) */
+CREATE TRIGGER sv_fired_in AFTER INSERT ON sv_fired FOR EACH ROW BEGIN
+  SET @n = @n + 1;
+  INSERT INTO sv_source VALUES (NEW.k + 10);
+  END
+@refused INSERT INTO sv_fired SELECT k, sv_value() FROM sv ORDER BY k
+@refused INSERT INTO sv_fired SELECT k, @n := k FROM sv ORDER BY k
+
+@section sessions with unusual strings
+CREATE TABLE bs_log (k int, what varchar(30) CHARACTER SET latin1) /*!999999 SHARD BY (k) */
+CREATE TABLE bs (k int PRIMARY KEY, name varchar(30), n int) /*!999999 SHARD BY (k) */
+CREATE TRIGGER bs_up AFTER UPDATE ON bs FOR EACH ROW INSERT INTO bs_log VALUES (NEW.k + 3, UPPER(OLD.name))
+CREATE VIEW bs_empty AS SELECT * FROM bs WHERE name = ''
+INSERT INTO bs VALUES (1, '', 0), (4, 'é', 0)
+SET NAMES binary
+UPDATE bs SET n = 1
+SELECT @@character_set_results
+SET NAMES utf8mb4
+@mariadb SET sql_mode = 'EMPTY_STRING_IS_NULL'
+@mariadb @refused UPDATE bs_empty SET n = 2

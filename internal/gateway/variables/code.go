@@ -210,3 +210,24 @@ func (v *Variables) Checkpoint() (restore func()) {
 		}
 	}
 }
+
+// ShowCharsets makes servers report the character set of each result column until restore is
+// called, which is necessary even after an error. With character_set_results = binary, they send
+// the same bytes as with NULL, but describe every string as binary.
+func (v *Variables) ShowCharsets() (restore func() error, err error) {
+	const name = "character_set_results"
+	d, err := v.Dialect()
+	if err != nil || d.Results != "binary" {
+		return func() error { return nil }, err
+	}
+	own, names := v.system.Value(name), v.system.names
+	restore = func() error {
+		next := v.system
+		next.names = names
+		next.Set(name, own)
+		return v.restore(next)
+	}
+	next := v.system
+	next.Set(name, "NULL")
+	return restore, v.restore(next)
+}

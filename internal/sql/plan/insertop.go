@@ -55,9 +55,9 @@ type Insert struct {
 	// Needed has the positions in the catalog of the columns whose values the gateway needs.
 	Needed   []int
 	Defaults map[int]ValueRef // of those Needed columns whose default is a constant
-	// ReadsTriggerVariable is true if the statement names a user variable that a trigger of the
-	// table can assign, so that the values of a row may depend on the rows before it.
-	ReadsTriggerVariable bool
+	// SharesTriggerVariable is true if the statement and a trigger of the table use the same user
+	// variable, and one of them assigns it. The rows must then be evaluated and stored in turn.
+	SharesTriggerVariable bool
 }
 
 // Resolves reports whether a duplicate key is not an error.

@@ -115,11 +115,11 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 	if err := ins.stageWithSequence(); err != nil {
 		return nil, err
 	}
-	ins.op.ReadsTriggerVariable = ins.readsTriggerVariable()
+	ins.op.SharesTriggerVariable = ins.sharesTriggerVariable()
 	evaluatesRowsTogether := ins.op.Select || len(ins.op.Rows) > 1 && ins.op.Source.Final != nil
-	if ins.op.ReadsTriggerVariable && evaluatesRowsTogether {
+	if ins.op.SharesTriggerVariable && evaluatesRowsTogether {
 		return nil, errcode.New(errcode.Unsupported,
-			"across shards, an INSERT with a query that also reads a variable which its trigger assigns",
+			"across shards, an INSERT with a query that shares a changing variable with its trigger",
 			"copy the variable to another one first, or insert one row at a time")
 	}
 	// Without slots, or with batches, the plan contains this statement's own values or offsets.
@@ -136,21 +136,17 @@ func (a *analysis) insertsExpressions() bool {
 	return block == nil || slices.ContainsFunc(block.Outputs, func(o *semantics.Output) bool { return o.Column == nil })
 }
 
-// readsTriggerVariable returns plan.Insert.ReadsTriggerVariable.
-func (ins *insertPlanner) readsTriggerVariable() (found bool) {
+// sharesTriggerVariable returns plan.Insert.SharesTriggerVariable.
+func (ins *insertPlanner) sharesTriggerVariable() bool {
 	// Without a tree, the effects are those of the triggers alone.
 	write := props.Statement{Class: plan.Write, Tables: []string{ins.op.Table.String()}}
 	triggers := ins.b.env.Props().EffectsOf(write, 0)
 	if triggers == nil {
 		return false
 	}
-	ins.b.walk(ins.stmt, func(n parse.Node) bool {
-		if v, ok := n.(*parse.Variable); ok && !v.System {
-			found = found || slices.Contains(triggers.Assigned, strings.ToLower(v.Name))
-		}
-		return !found
-	})
-	return found
+	// As a read, the statement has the effects of its own text and of the functions that it calls.
+	values := props.Statement{Src: ins.b.src, Tree: ins.stmt, Class: plan.Read}
+	return triggers.SharesVariable(ins.b.env.Props().EffectsOf(values, props.UsesOf(ins.stmt, ins.b.env.Mode)))
 }
 
 // maxCachedValues is the maximum number of literals in an INSERT whose plan is cached. Each adds

@@ -44,28 +44,90 @@ func (b *builder) interpretTriggers(stmt parse.Statement) (*plan.Plan, error) {
 	return nil, nil
 }
 
-// interpretExpressions returns a plan for a query without tables under plan.Env.LocksInFunctions,
-// or nil if it calls no function that uses rows. A server would let that function read a snapshot.
-func (b *builder) interpretExpressions(stmt parse.Statement) *plan.Plan {
-	_, isQuery := stmt.(parse.Query)
+// interpretExpressions returns a plan for a query under plan.Env.LocksInFunctions, or nil if a
+// server may run its functions. A server would let them read a snapshot.
+func (b *builder) interpretExpressions(stmt parse.Statement) (*plan.Plan, error) {
+	if _, isQuery := stmt.(parse.Query); !isQuery || !b.env.LocksInFunctions {
+		return nil, nil
+	}
+	return b.interpretForLocks(stmt)
+}
+
+// interpretSelection returns a plan that replaces p if that selects the rows or values of a write
+// with a query. It returns nil if p has no such query, or if a server may run the functions there.
+func (b *builder) interpretSelection(p *plan.Plan, stmt parse.Statement) (*plan.Plan, error) {
+	selectsFirst := false
+	switch op := p.Root.(type) {
+	case *plan.Modify:
+		selectsFirst = op.Select != nil
+	case *plan.Insert:
+		selectsFirst = op.Source != nil && (op.Select || len(op.Source.Tables) > 0)
+	}
+	if !selectsFirst || !b.reachesStoredCode(p, stmt) {
+		return nil, nil
+	}
+	return b.interpretForLocks(stmt)
+}
+
+// interpretForLocks returns a plan in which the gateway runs the functions of stmt that must lock
+// the rows that they read, or nil if it calls none.
+func (b *builder) interpretForLocks(stmt parse.Statement) (*plan.Plan, error) {
 	isRouted := b.env.ForcedShard == "" && b.env.VSchema != nil
-	applies := b.env.LocksInFunctions && isQuery && isRouted
-	if !applies || props.UsesOf(stmt, b.env.Mode)&props.CallsStored == 0 {
-		return nil
+	if !isRouted || !b.mayCallFunction(stmt) {
+		return nil, nil
 	}
-	a, err := b.analyze(stmt)
-	if err != nil || slices.ContainsFunc(a.Sources, (*semantics.Source).Stored) {
-		return nil
+	a, err := b.analyze(bindable(stmt))
+	if err != nil { // the usual planning reports it
+		return nil, nil
 	}
-	p, err := a.interpreted(stmt, "its functions must lock the rows that they read")
-	if err != nil { // a server may still be able to run them
-		return nil
+	needsLocks := false
+	a.Walk(bindable(stmt), func(u *semantics.Unit, n parse.Node) bool {
+		db, def := a.functionOf(u, n)
+		needsLocks = needsLocks || def != nil && b.inheritsLocking(db, def)
+		return !needsLocks
+	})
+	if !needsLocks {
+		return nil, nil
 	}
-	// The gateway cannot call a function with effects for the rows of a derived table.
-	if len(p.Root.(*plan.Interpret).Functions) == 0 || p.CallsWriter && len(a.Sources) > 0 {
-		return nil
+	return a.interpreted(stmt, "its functions must lock the rows that they read")
+}
+
+// mayCallFunction spares most statements a second analysis.
+func (b *builder) mayCallFunction(stmt parse.Statement) (found bool) {
+	parse.Walk(bindable(stmt), func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.FuncCall:
+			found = found || props.IsStored(x, b.env.Mode)
+		case *parse.TableRef:
+			def := b.env.Catalog.Table(cmp.Or(x.Table.Schema.Name, b.env.Database), x.Table.Name.Name)
+			found = found || def != nil && def.View != nil
+		}
+		return !found
+	})
+	return found
+}
+
+// inheritsLocking reports whether a function may read rows that a server would lock in a write, but
+// not in a query.
+func (b *builder) inheritsLocking(db *vschema.Database, def *catalog.Routine) bool {
+	if r := b.schema().Routine(db, def); len(r.Reads) == 0 && !r.IsOpaque() {
+		return false
 	}
-	return p
+	code, err := program.OfRoutine(b.env.Catalog.Database(db.Name), def)
+	return err != nil || code.InheritsLocking
+}
+
+// functionOf returns the stored function that a node calls, or nil.
+func (a *analysis) functionOf(u *semantics.Unit, n parse.Node) (*vschema.Database, *catalog.Routine) {
+	f, isCall := n.(*parse.FuncCall)
+	if !isCall || !props.IsStored(f, a.b.env.Mode) {
+		return nil, nil
+	}
+	db := a.databaseOfName(u, f.Schema.Name)
+	if db == nil {
+		return nil, nil
+	}
+	return db, a.b.env.Catalog.Database(db.Name).Function(f.Name)
 }
 
 // mayFireInGateway spares most writes a second analysis.
@@ -138,7 +200,8 @@ func (b *builder) interpretRoutines(stmt parse.Statement, refusal error) (*plan.
 		return nil, refusal
 	}
 	if _, isCall := props.Body(stmt).(*parse.CallStmt); !isCall {
-		if functions, err := a.gatewayFunctions(bindable(stmt)); err != nil || len(functions.Functions) == 0 {
+		functions, err := a.gatewayFunctions(bindable(stmt), false)
+		if err != nil || len(functions.Functions) == 0 {
 			return nil, cmp.Or(err, refusal)
 		}
 	}
@@ -174,7 +237,8 @@ func refuseInterpreted(what string) error {
 // nor an error for the CALL of a procedure that is not the gateway's to run.
 func (a *analysis) interpreted(stmt parse.Statement, reason string) (*plan.Plan, error) {
 	b, body := a.b, props.Body(stmt)
-	op, err := a.gatewayFunctions(bindable(stmt))
+	// The gateway selects the rows and the values of a write with queries.
+	op, err := a.gatewayFunctions(bindable(stmt), b.env.LocksInFunctions || classOf(body) == plan.Write)
 	if err != nil {
 		return nil, err
 	}
@@ -232,23 +296,16 @@ func (b *builder) gatewayRoutine(db *vschema.Database, def *catalog.Routine) (*p
 	return &plan.Routine{Database: schema, Def: def, IsPure: !hasEffects, Reads: r.Reads}, nil
 }
 
-// gatewayFunctions returns an operator with the functions of stmt that not every shard can run.
-func (a *analysis) gatewayFunctions(stmt parse.Statement) (_ *plan.Interpret, err error) {
+// gatewayFunctions returns an operator with the functions of stmt that not every shard can run. If
+// locksReads is true, it also has those that a query would let read without locks.
+func (a *analysis) gatewayFunctions(stmt parse.Statement, locksReads bool) (_ *plan.Interpret, err error) {
 	b := a.b
 	op := &plan.Interpret{Functions: map[string]*plan.Routine{}, Views: map[string]*catalog.Table{}}
 	isInView, hasInvokerInView := false, false
 	a.Walk(stmt, func(u *semantics.Unit, n parse.Node) bool {
-		f, isCall := n.(*parse.FuncCall)
-		if !isCall || !props.IsStored(f, b.env.Mode) {
-			return err == nil
-		}
-		db := a.databaseOfName(u, f.Schema.Name)
-		if db == nil {
-			return true
-		}
-		def := b.env.Catalog.Database(db.Name).Function(f.Name)
+		db, def := a.functionOf(u, n)
 		if def == nil {
-			return true
+			return err == nil
 		}
 		hasInvokerInView = hasInvokerInView || u.View != nil && def.Invoker
 		runsAnywhere := true
@@ -256,11 +313,12 @@ func (a *analysis) gatewayFunctions(stmt parse.Statement) (_ *plan.Interpret, er
 			r := b.schema().Routine(db, def)
 			runsAnywhere = r.Fault == nil && r.Pinned == nil && r.Key == nil
 		}
-		if runsAnywhere && !b.env.Props().NeedsGateway(b.env.Catalog.Database(db.Name), def) {
+		needsLocks := locksReads && b.inheritsLocking(db, def)
+		if runsAnywhere && !needsLocks && !b.env.Props().NeedsGateway(b.env.Catalog.Database(db.Name), def) {
 			return true
 		}
 		isInView = isInView || u.View != nil
-		op.Functions[plan.FunctionKey(db.Name, f.Name)], err = b.gatewayRoutine(db, def)
+		op.Functions[plan.FunctionKey(db.Name, n.(*parse.FuncCall).Name)], err = b.gatewayRoutine(db, def)
 		return err == nil
 	})
 	if err != nil || !isInView {
@@ -369,7 +427,7 @@ func (a *analysis) interpretTarget(s *semantics.Source, assigned []*semantics.Co
 // callsGatewayFunction reports whether the statement calls a function that the home of db may be
 // unable to run.
 func (a *analysis) callsGatewayFunction(db *vschema.Database) bool {
-	op, err := a.gatewayFunctions(a.Root.Node)
+	op, err := a.gatewayFunctions(a.Root.Node, false)
 	if err != nil {
 		return true
 	}

@@ -43,8 +43,8 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	if p, err := b.interpretTriggers(stmt); p != nil || err != nil {
 		return p, err
 	}
-	if p := b.interpretExpressions(stmt); p != nil {
-		return p, nil
+	if p, err := b.interpretExpressions(stmt); p != nil || err != nil {
+		return p, err
 	}
 	p, err := b.statement(stmt)
 	if err != nil {
@@ -59,6 +59,9 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	}
 	if err := b.placeStoredCode(p, stmt); err != nil {
 		return b.interpretRoutines(stmt, err)
+	}
+	if interpreted, err := b.interpretSelection(p, stmt); interpreted != nil || err != nil {
+		return interpreted, err
 	}
 	p.Tables = b.tableNames()
 	p.ReadsMetadata = b.readsMetadata

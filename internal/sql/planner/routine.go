@@ -125,7 +125,7 @@ func (b *builder) checkShownCalls(p *plan.Plan, stmt parse.Statement) (err error
 		if bindErr != nil { // the server reports it
 			return nil
 		}
-		op, err := a.gatewayFunctions(x.Stmt)
+		op, err := a.gatewayFunctions(x.Stmt, false)
 		if err != nil {
 			return err
 		}

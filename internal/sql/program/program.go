@@ -31,6 +31,10 @@ type Program struct {
 	Anchors []*catalog.Table
 	// ReturnsRows is true if a statement can send a result set to the client.
 	ReturnsRows bool
+	// InheritsLocking is true if the statement that calls the program may decide whether it locks
+	// the rows that it reads. A server locks those of a subquery in SET, IF or RETURN, unless that
+	// statement is a SELECT.
+	InheritsLocking bool
 	// runsStatements is true if the program has a Plain, a SelectInto or a Signal.
 	runsStatements bool
 }

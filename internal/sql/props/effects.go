@@ -50,6 +50,18 @@ type Effects struct {
 	Unavailable string
 }
 
+// SharesVariable reports whether one of s and other, which may be nil, assigns a user variable that
+// the other uses.
+func (s *Effects) SharesVariable(other *Effects) bool {
+	if s == nil || other == nil {
+		return false
+	}
+	overlap := func(assigned, used []string) bool {
+		return slices.ContainsFunc(assigned, func(name string) bool { return slices.Contains(used, name) })
+	}
+	return overlap(s.Assigned, other.Variables) || overlap(other.Assigned, s.Variables)
+}
+
 // HiddenPrefix starts the names of the user variables in which a gateway passes the values of the
 // stored code that it runs.
 const HiddenPrefix = "pelorus.local"

@@ -52,9 +52,6 @@ func (r Recheck) Filter(where semantics.Expr) (pieces []any) {
 		}
 		check := termCheck{Recheck: r, unit: where.Unit}
 		repetition := check.inspect(nil, term, false)
-		if check.remedy == repeatTerm && !check.isRepeatable(term) {
-			check.remedy = hideTerm
-		}
 		switch check.remedy {
 		case noRemedy:
 			pieces = append(pieces, "(", term.Range(), ")")
@@ -100,16 +97,19 @@ func (t *termCheck) inspect(pieces []any, condition parse.Expr, isNegated bool) 
 			inner := *t
 			inner.remedy = noRemedy
 			inner.inspect(nil, x.Expr, !isNegated)
-			if inner.remedy != noRemedy { // too rare to deserve a negated repetition
+			// MariaDB would need a negated form of the comparisons that are added below.
+			needsMore := inner.remedy > repeatTerm || t.Mode.MariaDB || !t.isRepeatable(x)
+			if inner.remedy != noRemedy && needsMore {
 				t.need(hideTerm)
 			}
-			return append(pieces, x.Range())
+			t.need(inner.remedy)
+			return append(pieces, t.repetition(x))
 		}
 	}
 	if t.mayJoinInexactly(condition, isNegated) {
 		t.need(hideTerm)
 	}
-	pieces = append(pieces, condition.Range())
+	pieces = append(pieces, t.repetition(condition))
 	for _, lookup := range t.lookups(condition, isNegated) {
 		column := t.indexedColumn(lookup.operand)
 		if column == nil {
@@ -123,6 +123,9 @@ func (t *termCheck) inspect(pieces []any, condition parse.Expr, isNegated bool) 
 			continue
 		}
 		t.need(repeatTerm)
+		if !t.isRepeatable(condition) {
+			t.need(hideTerm)
+		}
 		if column.Kind == value.KindYear {
 			t.need(searchYears)
 			t.year = lookup.operand.Range()
@@ -142,6 +145,15 @@ func (t *termCheck) inspect(pieces []any, condition parse.Expr, isNegated bool) 
 		}
 	}
 	return pieces
+}
+
+// repetition returns the piece that repeats a comparison. One such as RAND() < 0.5 becomes TRUE,
+// because the first evaluation of the term has tested it.
+func (t *termCheck) repetition(condition parse.Expr) any {
+	if t.isRepeatable(condition) {
+		return condition.Range()
+	}
+	return "TRUE"
 }
 
 // lookup is an equality for which a server may search an index of operand for key.
@@ -369,6 +381,10 @@ func (t *termCheck) isExactOutput(column *catalog.Column, query *semantics.Query
 	}
 	inner := termCheck{Recheck: t.Recheck, unit: query.Unit}
 	if item := query.Outputs[i].Expr; item != nil {
+		// A server replaces such a query with its item.
+		if len(query.Block.Sources) == 0 && isLiteral(item) {
+			return inner.isExact(column, item)
+		}
 		return inner.fits(item, &column.Type)
 	}
 	return holds(&column.Type, query.OutputType(i))
