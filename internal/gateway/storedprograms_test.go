@@ -79,7 +79,7 @@ func (b *fixture) programScript(t *testing.T, single string) {
 	schema := &storedgen.Schema{IsMariaDB: b.flavor == servers.MariaDB}
 	for line := range strings.Lines(sections[0]) {
 		if created := createdTableRE.FindStringSubmatch(line); created != nil {
-			schema.Tables, schema.Create = append(schema.Tables, created[1]), append(schema.Create, line)
+			schema.Tables, schema.Create = slices.Insert(schema.Tables, 0, created[1]), append(schema.Create, line)
 			schema.Contents = append(schema.Contents, "SELECT * FROM "+created[1]+" ORDER BY id")
 		} else if writeRE.MatchString(line) {
 			schema.Fill = append(schema.Fill, line)

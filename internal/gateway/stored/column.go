@@ -123,17 +123,34 @@ func (w *writer) checkNull(r *row, column int) error {
 	// MySQL raises an error for the NULL of a trigger in any mode. IGNORE turns that into a
 	// warning, but may still end the statement.
 	isAlwaysError := !w.mariaDB && r.isFromTrigger[column]
-	isSingleInsert := insertsOneRow(w.sql.Tree) && !w.ignores
+	missing := w.missingBefore(r, column)
+	isSingleInsert := insertsOneRow(w.sql.Tree) && !w.ignores && missing == nil
 	isRejected := w.isStrict || isSingleInsert || isAlwaysError
 	switch {
 	case mayGetTime && (w.mariaDB || isRejected):
 		return nil
 	case isAlwaysError && w.ignores:
 		return refuse("IGNORE for a row in which a trigger sets NOT NULL column " + c.Name + " to NULL")
+	case isRejected && missing != nil:
+		return errNoDefault(missing.Name)
 	case isRejected:
 		return errNull(c.Name)
 	}
 	return w.storeImplicit(r, column, errNull(c.Name))
+}
+
+// missingBefore returns an earlier column than the given one for which MariaDB reports a missing
+// value after the BEFORE triggers, or nil. It checks the columns in their order. Once it has warned
+// of a missing value, it also only warns of a NULL.
+func (w *writer) missingBefore(r *row, column int) *catalog.Column {
+	checksAfterTriggers := w.mariaDB && r.event == "INSERT" && w.defersNulls("INSERT")
+	for earlier := 0; checksAfterTriggers && earlier < column; earlier++ {
+		// A missing TIMESTAMP gets the current time.
+		if c := &w.def.Columns[earlier]; w.isMissing(r, earlier) && c.Base != "timestamp" {
+			return c
+		}
+	}
+	return nil
 }
 
 // storeImplicit gives a column the value that a server stores instead of NULL, and warns of cause.

@@ -30,6 +30,12 @@ func (f *frame) runWithin(step Step, tree parse.Statement) Outcome {
 		out.OK.Affected = 0
 		restoreCounts()
 	}
+	// A server can delete the rows that are in the way before a foreign key rejects the new one, or
+	// the deletion of a further one. The shards have undone that.
+	violatesForeignKey := errno.Is(out.Err, errno.NoParentRow) || errno.Is(out.Err, errno.RowIsReferenced)
+	if insert != nil && insert.Replace && violatesForeignKey {
+		out.Err = &undoneError{out.Err, "a REPLACE that violates a foreign key"}
+	}
 	// On MySQL, a strict statement also turns the warnings of an IGNORE in its triggers into
 	// errors.
 	ignores := out.Plan != nil && out.Plan.Class == plan.Write && props.IgnoresErrors(tree)

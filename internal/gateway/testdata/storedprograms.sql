@@ -8,6 +8,10 @@ CREATE TABLE flag (id INT PRIMARY KEY, k INT, b BIT(8)) /*!999999 SHARD BY (id) 
 CREATE TABLE stamp (id INT PRIMARY KEY, k INT UNIQUE, at TIMESTAMP(3) NULL DEFAULT '2020-02-29 12:00:00.5', since TIMESTAMP NOT NULL DEFAULT '1970-01-02 00:00:01') /*!999999 SHARD BY (id) */
 CREATE TABLE clock (id INT PRIMARY KEY, c TIME, y YEAR) /*!999999 SHARD BY (id) */
 CREATE TABLE dated (id INT PRIMARY KEY, k INT, d DATE, dt DATETIME(3), at TIMESTAMP NULL) /*!999999 SHARD BY (id) */
+CREATE TABLE parent (id INT PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE child (id INT PRIMARY KEY, p INT NOT NULL, k INT NOT NULL UNIQUE, FOREIGN KEY (p) REFERENCES parent (id)) /*!999999 SHARD BY (id) */
+INSERT INTO parent VALUES (1), (4)
+INSERT INTO child VALUES (1, 4, 1), (4, 1, 4)
 INSERT INTO flag VALUES (1, 1, 49)
 INSERT INTO timed (id, k, s) VALUES (1, 1, 'é'), (2, 1, 'é'), (3, 1, 'é'), (4, 1, 'é')
 INSERT INTO t VALUES (1, 1, 65, '["é"]', '2020-02-29'), (4, 2, 1023, 'null', NULL), (6, 2, NULL, NULL, NULL)
@@ -710,3 +714,21 @@ UPDATE odd SET at = '2021-01-01 00:00:00' WHERE id = 1
 INSERT INTO odd (id, n) VALUES (2, 4), (3, 5)
 UPDATE odd SET at = '2022-01-01 00:00:00' WHERE id = 2
 COMMIT
+
+@section refused handler for a REPLACE that lacks a parent
+SET sql_mode = ''; CREATE FUNCTION f() RETURNS INT READS SQL DATA BEGIN DECLARE CONTINUE HANDLER FOR 1452 BEGIN END; REPLACE INTO child VALUES (1, 9, 2); RETURN 1; END
+SELECT f()
+
+@section a procedure's handler for a REPLACE that lacks a parent
+SET sql_mode = ''; CREATE PROCEDURE p() BEGIN DECLARE CONTINUE HANDLER FOR 1452 SET @i = 1; REPLACE INTO child VALUES (1, 9, 2); END
+CALL p()
+
+@section NULL beside a missing value
+SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON child FOR EACH ROW DELETE FROM v
+SET sql_mode = 'STRICT_TRANS_TABLES'
+INSERT INTO child (id, p) VALUES (2, NULL)
+@mariadb INSERT INTO child (id, k) VALUES (2, NULL)
+SET sql_mode = ''
+INSERT INTO parent VALUES (0)
+INSERT INTO child (id, p) VALUES (2, NULL)
+INSERT INTO child (id, k) VALUES (2, NULL)
