@@ -67,6 +67,10 @@ func (s scope) block(most int, last func(scope) string) string {
 		if s.chance(75) {
 			initial = " DEFAULT " + s.expr(v.dataType)
 		}
+		// MariaDB crashes if EXISTS follows another subquery in a default.
+		if _, rest, _ := strings.Cut(initial, "(SELECT "); s.IsMariaDB && strings.Contains(rest, "EXISTS ") {
+			initial = ""
+		}
 		if outer := s.assignable; len(outer) > 0 && s.depth > 0 && s.chance(10) {
 			hidden := pick(s.dice, outer)
 			if !strings.Contains(hidden.name, ".") && !slices.Contains(declared, hidden.name) {

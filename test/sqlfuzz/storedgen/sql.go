@@ -365,12 +365,16 @@ func (s scope) assignment(t table) string {
 // insertion returns an INSERT from the word INTO on.
 func (s scope) insertion(target int) string {
 	t := s.tables[target]
+	hasQuery := s.chance(20)
 	columns := slices.DeleteFunc(slices.Clone(t.columns), func(c value) bool {
 		identifiesRow := c.name == "id" || c.name == "c0" && t.hasCode
-		return !identifiesRow && s.chance(20)
+		// With a BEFORE trigger, MariaDB fills such a column in all rows but the first.
+		isRequiredTime := c.sql == "TIMESTAMP" && slices.Contains(t.required, c.name)
+		dependsOnRow := s.IsMariaDB && hasQuery && isRequiredTime
+		return !identifiesRow && !dependsOnRow && s.chance(20)
 	})
 	into := "INTO " + t.name + " (" + names(columns) + ") "
-	if s.chance(20) {
+	if hasQuery {
 		// The source is no table that the target's triggers write.
 		from := s.tables[s.IntN(target+1)]
 		row := s.reading(from)
