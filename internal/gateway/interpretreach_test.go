@@ -128,6 +128,8 @@ func (b *fixture) functionsLockInWrites(t *testing.T) {
 		"CREATE FUNCTION spent(who int) RETURNS int READS SQL DATA "+
 			"RETURN (SELECT COALESCE(SUM(amount), 0) FROM purchase WHERE buyer = who)",
 		"CREATE FUNCTION tax_rate() RETURNS int READS SQL DATA RETURN (SELECT n FROM tax WHERE id = 1)",
+		"CREATE FUNCTION owes(who int) RETURNS bool READS SQL DATA BEGIN DECLARE n int; "+
+			"SELECT spent(who) INTO n; RETURN n > 0; END",
 		"CREATE VIEW spending AS SELECT id, spent(id) AS spent FROM buyer",
 		"CREATE PROCEDURE count_buyers() BEGIN DECLARE n int DEFAULT (SELECT COUNT(*) FROM buyer WHERE spent(id) > 0); "+
 			"INSERT INTO bill VALUES (1, n); END",
@@ -139,6 +141,7 @@ func (b *fixture) functionsLockInWrites(t *testing.T) {
 		"UPDATE buyer SET total = spent(id) + tax_rate()":     "SELECT SUM(total) FROM buyer => 122",
 		"UPDATE buyer SET total = 1 WHERE tax_rate() > 0":     "SELECT SUM(total) FROM buyer => 2",
 		"UPDATE purchase SET flag = 1 WHERE spent(buyer) > 0": "SELECT SUM(flag) FROM purchase => 2",
+		"DELETE FROM buyer WHERE NOT owes(id)":                "SELECT COUNT(*) FROM buyer => 2",
 		"CALL count_buyers()":                                 "SELECT total FROM bill => 2",
 	} {
 		t.Run(write, func(t *testing.T) {

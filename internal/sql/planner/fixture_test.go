@@ -117,6 +117,7 @@ func mainShard(version string) *catalog.Shard {
 	s.Routines = []*catalog.Routine{
 		function("half", "RETURN p / 2"),
 		function("last_log", "RETURN (SELECT MAX(id) FROM log)"),
+		function("last_locked", "RETURN (SELECT MAX(id) FROM log LOCK IN SHARE MODE)"),
 		function("write_log", "BEGIN INSERT INTO log (a) VALUES (p); RETURN 1; END"),
 		procedure("set_actor", "SET @actor = p"),
 	}

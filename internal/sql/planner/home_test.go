@@ -103,7 +103,7 @@ func TestCallsThatNeedTheHome(t *testing.T) {
 		select factor(amount) from fee where member_id = 1`+gathered+`
 		select nextval(ids) from fee`+gathered+`
 		insert into fee values (1, nextval(ids), factor(2)) => Insert
-		insert into fee select member_id, id + 1, factor(amount) from fee`+gathered+`
+		insert into fee select member_id, id + 1, factor(amount) from fee => must lock the rows
 		insert into fee values (1, 1, 1) on duplicate key update amount = factor(2) => Interpret
 		update fee set amount = factor(id) => Interpret
 		update fee set amount = nextval(ids) where member_id = 1 => PLR1001

@@ -113,8 +113,26 @@ func (b *builder) inheritsLocking(db *vschema.Database, def *catalog.Routine) bo
 	if r := b.schema().Routine(db, def); len(r.Reads) == 0 && !r.IsOpaque() {
 		return false
 	}
-	code, err := program.OfRoutine(b.env.Catalog.Database(db.Name), def)
-	return err != nil || code.InheritsLocking
+	isSeen := map[*catalog.Routine]bool{}
+	var inherits func(*catalog.Database, *catalog.Routine) bool
+	inherits = func(schema *catalog.Database, routine *catalog.Routine) bool {
+		if routine == nil || isSeen[routine] {
+			return routine == nil // a routine that the catalog lacks may read anything
+		}
+		isSeen[routine] = true
+		code, err := program.OfRoutine(schema, routine)
+		if err != nil || code.InheritsLocking {
+			return true
+		}
+		return slices.ContainsFunc(code.Callees, func(callee program.Callee) bool {
+			owner := b.env.Catalog.Database(cmp.Or(callee.Database, schema.Name))
+			if callee.IsProcedure {
+				return inherits(owner, owner.Procedure(callee.Name))
+			}
+			return inherits(owner, owner.Function(callee.Name))
+		})
+	}
+	return inherits(b.env.Catalog.Database(db.Name), def)
 }
 
 // functionOf returns the stored function that a node calls, or nil.

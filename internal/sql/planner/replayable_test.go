@@ -29,11 +29,12 @@ func TestReplayable(t *testing.T) {
 		{"shop", "insert into event (id) select id from customer on duplicate key update label = uuid()", true},
 		{"main", "delete from log where a = 1 limit 1", true},
 		{"main", "insert into log (a) select a from token", true},
-		{"main", "update token set a = last_log(0)", true},
+		{"main", "update token set a = last_locked(0)", true},
 		{"main", "insert into token (id) values (last_log(0))", true},
 
-		{"main", "update log set a = last_log(0)", true}, // it reads only the column id
-		{"main", "update log set id = last_log(0) + 1", false},
+		{"main", "update log set a = last_locked(0)", true}, // it reads only the column id
+		{"main", "update log set id = last_locked(0) + 1", false},
+		{"main", "update token set a = last_log(0)", false}, // in a query, it would not lock its rows
 		{"main", "update token set a = write_log(1)", false},
 		{"main", "delete from token where write_log(1) limit 1", false},
 		{"shop", "update customer set age = order_count(id) where id = 1", false},

@@ -260,13 +260,7 @@ func (p *parser) sql(text string) *SQL {
 	}
 	s := NewSQL([]byte(text), tree, p.lookup)
 	p.out.UsesCollation = p.out.UsesCollation || s.usesCollation()
-	p.out.InheritsLocking = p.out.InheritsLocking || p.mayCallFunction(tree)
-	switch tree.(type) {
-	case *parse.CallStmt:
-		p.out.InheritsLocking = true
-	case *parse.SetStmt, *parse.DoStmt:
-		p.out.InheritsLocking = p.out.InheritsLocking || hasUnlockedQuery(tree)
-	}
+	p.noteLocking(tree)
 	return s
 }
 
@@ -283,36 +277,6 @@ func (p *parser) expressionOf(text string) *SQL {
 	return s
 }
 
-// mayCallFunction reports whether a statement names a stored function, or a view that may call one.
-func (p *parser) mayCallFunction(tree parse.Statement) (found bool) {
-	parse.Walk(tree, func(n parse.Node) bool {
-		switch x := n.(type) {
-		case *parse.FuncCall:
-			found = found || x.Schema.Name != "" || p.db.Function(x.Name) != nil
-		case *parse.TableRef:
-			table := p.db.Table(x.Table.Name.Name)
-			found = found || table != nil && table.View != nil
-		}
-		return !found
-	})
-	return found
-}
-
-// hasUnlockedQuery reports whether a node contains a SELECT with tables and no locking clause.
-func hasUnlockedQuery(root parse.Node) (found bool) {
-	parse.Walk(root, func(n parse.Node) bool {
-		switch x := n.(type) {
-		case *parse.SelectStmt:
-			found = found || len(x.From) > 0 && x.Lock == nil
-		case *parse.TableStmt:
-			found = true
-		}
-		return !found
-	})
-	return found
-}
-
-// statements parses a list up to one of the words.
 func (p *parser) statements(ends ...string) (list List) {
 	for !p.tokens.Empty() && !p.tokens.Is(ends...) {
 		list = append(list, p.statement())

@@ -31,10 +31,11 @@ type Program struct {
 	Anchors []*catalog.Table
 	// ReturnsRows is true if a statement can send a result set to the client.
 	ReturnsRows bool
-	// InheritsLocking is true if the statement that calls the program may decide whether it locks
-	// the rows that it reads. A server locks those of a subquery in SET, IF or RETURN, unless that
-	// statement is a SELECT.
+	// InheritsLocking is true if the program may read rows that a server locks only if the client's
+	// statement is no SELECT. It does not cover the Callees.
 	InheritsLocking bool
+	// Callees has the procedures and stored functions that the program names.
+	Callees []Callee
 	// runsStatements is true if the program has a Plain, a SelectInto or a Signal.
 	runsStatements bool
 }
