@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -116,41 +117,58 @@ func (b *fixture) codeInOldSnapshot(t *testing.T) {
 	expectAll(t, c, "UPDATE priced SET v = current_rate()", "COMMIT", "SELECT v FROM priced => 202")
 }
 
-// functionsLockInWrites checks functions that a server could run, in the writes whose rows the
-// gateway selects with a query. There, a server would let them read an old snapshot without locks.
+// functionsLockInWrites checks the statements whose rows or values the gateway selects with a
+// query. There, a server would let functions, views and subqueries read an old snapshot.
 func (b *fixture) functionsLockInWrites(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	c, other := connect(t, b.addr, "code"), connect(t, b.addr, "code")
+	const function = "CREATE FUNCTION %s RETURNS int READS SQL DATA %s"
 	expectAll(t, c, "CREATE TABLE buyer (id int PRIMARY KEY, total int) SHARD BY (id)",
-		"CREATE TABLE purchase (buyer int, amount int, flag int, PRIMARY KEY (buyer, amount)) SHARD BY (buyer)",
-		"CREATE TABLE bill (buyer int PRIMARY KEY, total int) SHARD BY (buyer)",
-		"CREATE TABLE tax (id int PRIMARY KEY, n int) SHARD BY REFERENCE", "INSERT INTO tax VALUES (1, 0)",
-		"CREATE FUNCTION spent(who int) RETURNS int READS SQL DATA "+
-			"RETURN (SELECT COALESCE(SUM(amount), 0) FROM purchase WHERE buyer = who)",
-		"CREATE FUNCTION tax_rate() RETURNS int READS SQL DATA RETURN (SELECT n FROM tax WHERE id = 1)",
-		"CREATE FUNCTION owes(who int) RETURNS bool READS SQL DATA BEGIN DECLARE n int; "+
-			"SELECT spent(who) INTO n; RETURN n > 0; END",
+		"CREATE TABLE purchase (who int, amount int, flag int, PRIMARY KEY (who, amount)) SHARD BY (who)",
+		"CREATE TABLE bill (id int PRIMARY KEY, total int) SHARD BY (id)",
+		"CREATE TABLE tax (k int PRIMARY KEY, n int) SHARD BY REFERENCE", "INSERT INTO tax VALUES (1, 0)",
+		"CREATE VIEW balance AS SELECT who, SUM(amount) AS spent FROM purchase GROUP BY who",
+		fmt.Sprintf(function, "spent(p int)", "RETURN (SELECT COALESCE(SUM(amount), 0) FROM purchase WHERE who = p)"),
+		fmt.Sprintf(function, "tax_rate()", "RETURN (SELECT n FROM tax WHERE k = 1)"),
+		fmt.Sprintf(function, "owes(p int)", "BEGIN DECLARE n int; SELECT spent(p) INTO n; RETURN n > 0; END"),
+		fmt.Sprintf(function, "balance_of(p int)", "RETURN (SELECT spent FROM balance WHERE who = p)"),
+		fmt.Sprintf(function, "largest(p int)", "RETURN (WITH RECURSIVE r (n) AS (SELECT amount FROM purchase "+
+			"WHERE who = p UNION ALL SELECT n + 1 FROM r WHERE n < 0) SELECT MAX(n) FROM r)"),
 		"CREATE VIEW spending AS SELECT id, spent(id) AS spent FROM buyer",
-		"CREATE PROCEDURE count_buyers() BEGIN DECLARE n int DEFAULT (SELECT COUNT(*) FROM buyer WHERE spent(id) > 0); "+
-			"INSERT INTO bill VALUES (1, n); END",
+		"CREATE PROCEDURE count_buyers() BEGIN DECLARE n int DEFAULT (SELECT COUNT(*) FROM buyer "+
+			"WHERE spent(id) > 0); INSERT INTO bill VALUES (1, n); END",
 		"INSERT INTO buyer VALUES (1, 0), (4, 0)")
-	for write, check := range map[string]string{
-		"INSERT INTO bill SELECT id, spent(id) FROM buyer":    "SELECT SUM(total) FROM bill => 120",
-		"INSERT INTO bill SELECT id, spent FROM spending":     "SELECT SUM(total) FROM bill => 120",
-		"DELETE FROM buyer WHERE spent(id) = 0":               "SELECT COUNT(*) FROM buyer => 2",
-		"UPDATE buyer SET total = spent(id) + tax_rate()":     "SELECT SUM(total) FROM buyer => 122",
-		"UPDATE buyer SET total = 1 WHERE tax_rate() > 0":     "SELECT SUM(total) FROM buyer => 2",
-		"UPDATE purchase SET flag = 1 WHERE spent(buyer) > 0": "SELECT SUM(flag) FROM purchase => 2",
-		"DELETE FROM buyer WHERE NOT owes(id)":                "SELECT COUNT(*) FROM buyer => 2",
-		"CALL count_buyers()":                                 "SELECT total FROM bill => 2",
+	const billed, buyers = "SELECT SUM(total) FROM bill => ", "SELECT CONCAT(COUNT(*), ':', SUM(total)) FROM buyer => "
+	for _, test := range [][2]string{
+		{"INSERT INTO bill SELECT id, spent(id) FROM buyer", billed + "120"},
+		{"INSERT INTO bill SELECT id, spent FROM spending", billed + "120"},
+		{"INSERT INTO bill SELECT id + 10, balance_of(id) FROM buyer", billed + "120"},
+		{"INSERT INTO bill SELECT id + 10, largest(id) FROM buyer", billed + "120"},
+		{"INSERT INTO bill SELECT who, spent(who) FROM purchase", billed + "120"},
+		{"CALL count_buyers()", billed + "2"},
+		{"DELETE FROM buyer WHERE spent(id) = 0", buyers + "2:0"},
+		{"DELETE FROM buyer WHERE NOT owes(id)", buyers + "2:0"},
+		{"UPDATE buyer SET total = spent(id) + tax_rate()", buyers + "2:122"},
+		{"UPDATE buyer SET total = 1 WHERE tax_rate() > 0", buyers + "2:2"},
+		{"UPDATE buyer SET total = (SELECT spent FROM balance WHERE who = id)", buyers + "2:120"},
+		{"UPDATE purchase SET flag = 1 WHERE spent(who) > 0", "SELECT SUM(flag) FROM purchase => 2"},
+		{"SET @v = spent(4)", "SELECT @v => 70"},
+		{"SET @v = (SELECT SUM(amount) FROM purchase)", "SELECT @v => 120"},
+		{"SET @v = (SELECT spent FROM balance WHERE who = 1)", "SELECT @v => 50"},
+		{"DO @v := (SELECT n FROM tax)", "SELECT @v => 1"},
+		{"SELECT spent(4) INTO @v", "SELECT @v => 0"}, // a query reads its snapshot
 	} {
-		t.Run(write, func(t *testing.T) {
+		t.Run(test[0], func(t *testing.T) {
 			expectAll(t, other, "DELETE FROM purchase", "UPDATE tax SET n = 0")
 			expectAll(t, c, "BEGIN", "SELECT COUNT(*) FROM purchase => 0")
 			defer mustExec(t, c, "ROLLBACK")
 			expectAll(t, other, "INSERT INTO purchase VALUES (1, 50, 0), (4, 70, 0)", "UPDATE tax SET n = 1")
-			expectAll(t, c, write, check)
+			expectAll(t, c, test[0], test[1])
 		})
+	}
+	explained := runLine(c, "EXPLAIN FORMAT=PELORUS DELETE FROM buyer WHERE spent(id) = 0")
+	if !strings.Contains(explained, "stored-code") {
+		t.Errorf("the plan does not show that the gateway runs the function: %s", explained)
 	}
 	// The function must also wait for a row that is not committed yet.
 	expectAll(t, other, "DELETE FROM purchase", "BEGIN", "INSERT INTO purchase VALUES (1, 50, 0)")

@@ -185,7 +185,8 @@ func (b batchStatement) admit(q *query) error {
 	case !s.autocommits():
 		return batchdml.Refuse("no ROLLBACK could undo it; end the transaction and SET autocommit = 1")
 	case s.back.Tx.Locked(), s.readLock != nil, s.back.Tx.HasCreatedTemporary():
-		return batchdml.Refuse("the session has table locks or temporary tables")
+		return batchdml.Refuse("the session has table locks or temporary tables, or has had such tables; " +
+			"use a new connection")
 	case s.vars.IsReadOnly(), env.Replica, env.ForcedShard != "":
 		return batchdml.Refuse("the session is read-only, or has selected a shard or replicas")
 	// The keys would be read with other settings than those under which the write compares them.

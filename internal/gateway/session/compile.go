@@ -34,6 +34,8 @@ type query struct {
 	snap *discovery.Snapshot
 	// replayable is plan.Env.Replayable.
 	replayable bool
+	// isExpression is true if it evaluates a part of the client's SET or DO, and takes its locks.
+	isExpression bool
 
 	// The rewrite stage sets these three, so they are nil if a plan was reused.
 	original *text // before the substitution
@@ -141,6 +143,7 @@ func (s *Session) planWithVariables(q *query) (err error) {
 	env := s.env(q.snap)
 	env.Replayable = q.replayable
 	env.FillsNewTable = s.stmt.newTable.insertsRows
+	env.LocksInFunctions = env.LocksInFunctions || q.isExpression
 	q.plan, err = s.buildPlan(q.text, env)
 	if err != nil || len(q.uses.Replaced) == 0 || isInterpreted(q.plan) {
 		return err

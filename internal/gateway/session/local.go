@@ -198,6 +198,14 @@ func (s *Session) explain(snap *discovery.Snapshot, st *parse.ExplainStmt, sql [
 	if err != nil {
 		return s.fail(err)
 	}
+	// The session would plan this write again, and that plan can leave its functions to the gateway.
+	if p.Fast == nil && s.prefersReplayable(p) {
+		env := s.env(snap)
+		env.Replayable = true
+		if again, err := s.authorizedPlan(body, env); err == nil && isInterpreted(again) {
+			p = again
+		}
+	}
 	var to backend.Target
 	if p.Fast != nil {
 		to, _ = s.back.Find(snap, p.Fast, body.sql, body.slots, nil) // on error, show the plan without a shard

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -211,7 +212,7 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 	defer func(rows int64, found uint64) {
 		s.last.rowCount, s.last.foundRows = rows, found
 	}(s.last.rowCount, s.last.foundRows)
-	q, err := s.compile(snap, sql)
+	q, err := s.compileExpression(snap, sql)
 	if err == nil {
 		// A restart of SET or DO would evaluate their earlier expressions twice.
 		if err = admitUnknownCode(s, q, snap); planIsStale(err) {
@@ -240,6 +241,33 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 	}
 	s.AddWarnings(r.Warnings)
 	return nil
+}
+
+// compileExpression is compile for a query that evaluates a part of SET or DO. In those statements,
+// a server reads the latest rows and takes shared locks, whereas a query would read its snapshot.
+func (s *Session) compileExpression(snap *discovery.Snapshot, sql []byte) (*query, error) {
+	// Stored code has chosen the locks of its own statements, and a replica serves no locking read.
+	if s.resp.step != nil || s.env(snap).Replica || s.back.Tx.IsSplit() {
+		return s.compile(snap, sql)
+	}
+	t, err := s.parseDerived(sql)
+	if err != nil {
+		return nil, err
+	}
+	// A system table has no row locks, and some servers ask for a privilege to lock it.
+	readsSystemTable := false
+	parse.Walk(t.tree, func(n parse.Node) bool {
+		if ref, ok := n.(*parse.TableRef); ok {
+			database := cmp.Or(ref.Table.Schema.Name, s.back.Route.Scope.Database)
+			readsSystemTable = readsSystemTable || semantics.IsSystemSchema(database)
+		}
+		return !readsSystemTable
+	})
+	var edits parse.Edits
+	if !readsSystemTable {
+		semantics.AddSharedLocks(&edits, t.tree, s.back.Mode)
+	}
+	return s.compileAs(query{snap: snap, isExpression: true}, edits.Apply(nil, sql))
 }
 
 // AsOneStatement implements variables.Session.

@@ -135,7 +135,7 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 	}
 	rewrite.KeepNames(&edits, s.Tree, s.Text, changed, r.back.Mode)
 	if locksReads {
-		addSharedLocks(&edits, s.Tree, r.back.Mode)
+		semantics.AddSharedLocks(&edits, s.Tree, r.back.Mode)
 	}
 	if env.database != nil {
 		useClientName(&edits, s.Text, r.back.Mode, env.database)
@@ -585,32 +585,6 @@ func visibleColumns(def *catalog.Table) (positions []int) {
 	return positions
 }
 
-// addSharedLocks makes each SELECT that reads a table lock its rows, unless it does so already.
-func addSharedLocks(edits *parse.Edits, tree parse.Statement, mode parse.Mode) {
-	needsParentheses := map[parse.Node]bool{}
-	parse.Walk(tree, func(n parse.Node) bool {
-		switch x := n.(type) {
-		case *parse.SetOpStmt:
-			needsParentheses[x.Left], needsParentheses[x.Right] = true, true
-		case *parse.SelectStmt:
-			// A recursive WITH query allows no parentheses around its parts.
-			if x.With != nil && x.With.Recursive {
-				return false
-			}
-			clause := semantics.SharedLockClause(x, mode)
-			if clause == "" || x.Lock != nil {
-				break
-			}
-			if needsParentheses[x] {
-				edits.Insert(x.Start, "(")
-				edits.Insert(x.End, clause+")")
-			} else {
-				edits.Insert(x.End, clause)
-			}
-		}
-		return true
-	})
-}
 
 // useClientName replaces the name that a database has on the servers, which stored code uses.
 func useClientName(edits *parse.Edits, text []byte, mode parse.Mode, db *catalog.Database) {

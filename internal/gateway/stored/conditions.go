@@ -110,16 +110,18 @@ func (e *miswrittenError) Unwrap() error { return e.error }
 // markMiswritten returns the error of a step, as a *miswrittenError if it is one.
 func markMiswritten(err error, sql []byte, mode parse.Mode) error {
 	_, isSignaled := errors.AsType[*signalError](err)
-	if err == nil || isSignaled || numberOf(err) != errno.Syntax {
+	if err == nil || isSignaled {
+		return err
+	}
+	// A SIGNAL in code that a server runs can have this number too, but hardly its state.
+	if e := backend.ToMySQLError(err); e.Errno != errno.Syntax || e.State != stateOf(errno.Syntax) {
 		return err
 	}
 	// In these, a server parses text that the code has computed.
 	parsesValue := func(n parse.Node) bool {
-		switch x := n.(type) {
-		case *parse.PrepareStmt, *parse.ExecuteStmt, *parse.CallStmt, *parse.OtherStmt:
+		switch n.(type) {
+		case *parse.PrepareStmt, *parse.ExecuteStmt, *parse.CallStmt, *parse.OtherStmt, *parse.Match:
 			return true
-		case *parse.FuncCall:
-			return x.Name == "MATCH"
 		}
 		return false
 	}

@@ -244,7 +244,11 @@ func (r *Runner) watchInsertID(query *program.SQL) (end func()) {
 	// value, it therefore starts with one that no table has.
 	last := r.session.Last()
 	earlier := last.InsertID
-	mayReadValue := uses&(props.UsesLastInsertID|props.CallsStored) != 0
+	isSystemVariable := func(n parse.Node) bool { // such as @@last_insert_id
+		v, ok := n.(*parse.Variable)
+		return ok && v.System
+	}
+	mayReadValue := uses&(props.UsesLastInsertID|props.CallsStored) != 0 || contains(query.Tree, isSystemVariable)
 	if !mayReadValue {
 		last.InsertID = math.MaxUint64 - 1
 		r.session.SetLast(last)

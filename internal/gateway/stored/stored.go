@@ -229,7 +229,8 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 		r.programs, r.definers = map[any]*program.Program{}, map[string]*users.Account{}
 		r.jsonColumns = map[*program.Variable]bool{}
 		r.writes, r.collations = map[string]int{}, map[string]string{}
-		r.hasSignaled, r.hasSkippedHandler, r.locksReads = false, false, false
+		r.hasSignaled, r.hasSkippedHandler = false, false
+		r.locksReads = st.Plan.Env.LocksInFunctions // it is true for the client's SET and DO
 		r.hasDefinersTable = false
 	}
 	wasInTxn := r.back.Tx.Open() || !r.back.Tx.Autocommit

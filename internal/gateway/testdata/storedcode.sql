@@ -1535,6 +1535,7 @@ SELECT LAST_INSERT_ID()
 INSERT INTO li VALUES (2, LAST_INSERT_ID(7))
 CREATE TRIGGER li_up AFTER UPDATE ON li FOR EACH ROW INSERT INTO li_log VALUES (NEW.k + 3)
 UPDATE li SET n = LAST_INSERT_ID(n + 1) WHERE k = 1
+UPDATE li SET n = LAST_INSERT_ID(@@last_insert_id + 1) WHERE k = 1
 SELECT LAST_INSERT_ID()
 
 @section a user variable that the values share with a trigger
@@ -1567,3 +1568,11 @@ SELECT @@character_set_results
 SET NAMES utf8mb4
 @mariadb SET sql_mode = 'EMPTY_STRING_IS_NULL'
 @mariadb @refused UPDATE bs_empty SET n = 2
+
+@section a parent that DELETE IGNORE skips within its LIMIT
+CREATE TABLE di (k int PRIMARY KEY) /*!999999 SHARD BY (k) */
+CREATE TABLE di_child (k int PRIMARY KEY, parent int, FOREIGN KEY (parent) REFERENCES di (k)) /*!999999 SHARD BY (k) */
+INSERT INTO di VALUES (1), (2), (4), (5)
+INSERT INTO di_child VALUES (1, 2)
+@mysql DELETE IGNORE FROM di ORDER BY k LIMIT 3
+@mariadb @refused DELETE IGNORE FROM di ORDER BY k LIMIT 3

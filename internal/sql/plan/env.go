@@ -61,7 +61,8 @@ type Env struct {
 	// SkipsGatewayTriggers is true for a write whose triggers the gateway is firing.
 	SkipsGatewayTriggers bool
 	// LocksInFunctions is true for a query that stands for an expression of stored code or of a
-	// write. The functions of such an expression read the latest rows, and lock them.
+	// write, or of SET or DO. The functions of such an expression read the latest rows, and lock
+	// them. So do the views and recursive queries below a locking clause.
 	LocksInFunctions bool
 	// FillsNewTable is true for the INSERT that stands for the query of CREATE TABLE ... SELECT.
 	FillsNewTable bool

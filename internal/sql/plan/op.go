@@ -60,6 +60,9 @@ type Route struct {
 	CountOnce    bool     // count affected rows once, not per shard (reference tables)
 	// Ordered locks the rows of a write before the shards get it. It may be nil.
 	Ordered *OrderedLock
+	// HasLockClause is true for an input of a Gather whose Text ends in a locking clause. Lock is
+	// true for all inputs if any of them has one.
+	HasLockClause bool
 }
 
 // Column is a column index. A negative index counts from the end of the row, where -1 is the last

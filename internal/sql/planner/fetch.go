@@ -157,10 +157,12 @@ func (g *gatherer) fetchFor(stored layout, r *logical.Route, items []*plan.Text,
 		// sql_select_limit applies to the final result only.
 		query.Add(plan.LimitText(g.b.noLimit()))
 	}
-	query.AddFixed(g.lockClause(r))
+	lockClause := g.lockClause(r)
+	query.AddFixed(lockClause)
 	g.b.countText(query.Size())
 	return &plan.Route{
 		Database: shards.database, Dest: shards.dest, Text: query, Lock: props.TakesRowLocks(g.Root.Node),
+		HasLockClause: lockClause != "",
 	}
 }
 

@@ -341,8 +341,8 @@ func (b *builder) gatherLocked(t *plan.Text, database string) (*plan.Gather, err
 	}
 	for _, table := range gather.Tables {
 		// A query with its own locking clause keeps it. information_schema has no row locks.
-		if route := table.Input; !route.Lock && table.Like == "" {
-			route.Lock = true
+		if route := table.Input; !route.HasLockClause && table.Like == "" {
+			route.Lock, route.HasLockClause = true, true
 			route.Text.AddFixed(" LOCK IN SHARE MODE")
 		}
 	}

@@ -421,6 +421,9 @@ func (a *analysis) interpretTarget(s *semantics.Source, assigned []*semantics.Co
 	if constraint.HasPortion(s) {
 		return nil, refuseInterpreted("FOR PORTION OF")
 	}
+	if a.b.limitsDeletedRows(a.Root.Node, s.Table) {
+		return nil, refuseLimitOfDeletedRows()
+	}
 	// The gateway runs this code on all shards, so they must agree on it.
 	hasCode := s.Def.View != nil || s.Def.HasGatewayTriggers()
 	if d := s.Def.Drift; d != nil {

@@ -103,6 +103,36 @@ func (b *builder) lockOnAllCopies(p *plan.Plan) {
 	p.LocksCopies = true
 }
 
+// hidesRowsFromLocks reports whether the query stands for a part of a write or for an expression,
+// and has a locking clause that a server would not pass on to all tables below it. A server
+// passes it only into a view that it merges, and never into that view's subqueries.
+func (a *analysis) hidesRowsFromLocks() bool {
+	if !a.b.env.LocksInFunctions && a.b.root().write == nil {
+		return false
+	}
+	return slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool {
+		return s.Query != nil && s.Block.Locking != nil && hasUnlockedTable(s)
+	})
+}
+
+// hasUnlockedTable reports whether a derived source reads a table that neither a locking clause
+// inside it covers, nor one of the query that uses it.
+func hasUnlockedTable(derived *semantics.Source) (found bool) {
+	query := derived.Query
+	query.Walk(query.Node, func(u *semantics.Unit, n parse.Node) bool {
+		s := u.Tables[n]
+		if s == nil || !s.Stored() {
+			return !found
+		}
+		// The binder gives the block of any view the clause of the query that uses it.
+		hasOwnClause := s.Block.Lock != nil || s.Block.View == nil && logical.Locked(s)
+		isMerged := updatable(derived) && s.Block == query.Unparen().Block
+		found = found || !hasOwnClause && !isMerged
+		return !found
+	})
+	return found
+}
+
 // lockPlanner builds a plan.OrderedLock for one block of a statement.
 type lockPlanner struct {
 	*analysis

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // modifier builds a Modify.
@@ -198,6 +199,8 @@ func (m *modifier) checkTarget(t *dmlTarget) error {
 		// After the first write, nothing would identify a row for the second.
 		return unsupported("of a table without a primary key through two aliases, across shards,",
 			"give "+t.Table.String()+" a primary key, or use one statement for each alias")
+	case m.b.limitsDeletedRows(m.Root.Node, t.Table):
+		return refuseLimitOfDeletedRows()
 	case m.history || constraint.HasPortion(t.Source):
 		// A write by key would change the whole current row instead.
 		return unsupported("of history or of a portion of a period, in this form,", "change one shard at a time")
@@ -224,6 +227,24 @@ func (m *modifier) checkTarget(t *dmlTarget) error {
 		m.optional = append(m.optional, t.Source)
 	}
 	return nil
+}
+
+// limitsDeletedRows reports whether stmt is a DELETE IGNORE with LIMIT on MariaDB that may skip a
+// parent in table t. MariaDB does not count such a row, and goes on beyond those that a query with
+// that LIMIT would select.
+func (b *builder) limitsDeletedRows(stmt parse.Statement, t *vschema.Table) bool {
+	x, isDelete := stmt.(*parse.DeleteStmt)
+	if !isDelete || x.Limit == nil {
+		return false
+	}
+	hasLocalChildren := len(b.env.Catalog.Database(t.Database.Name).Children(t.Name)) > 0
+	hasChildren := hasLocalChildren || len(b.env.Children(t)) > 0
+	return b.env.Mode.MariaDB && props.IgnoresErrors(x) && hasChildren
+}
+
+func refuseLimitOfDeletedRows() error {
+	return errcode.New(errcode.Unsupported, "on MariaDB, DELETE IGNORE with LIMIT of a parent table in this form",
+		"remove the LIMIT, or exclude the rows that have children with NOT EXISTS")
 }
 
 func hasRowKey(t *catalog.Table) bool {

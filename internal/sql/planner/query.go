@@ -42,6 +42,11 @@ func (b *builder) read(stmt parse.Statement) (*plan.Plan, error) {
 	if locks && b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, "SELECT with a locking clause")
 	}
+	if a.hidesRowsFromLocks() {
+		gather, err := b.gatherLocked(b.uncommented().compile(b.statementSpan()), b.env.Database)
+		const reason = "the tables of its views and recursive queries must be locked"
+		return &plan.Plan{Class: plan.Read, Root: gather, Locks: true, Reason: reason}, err
+	}
 	a.requestSizes()
 	shards, ed := a.routeSystem(a.route())
 	var shortcut *plan.Shortcut

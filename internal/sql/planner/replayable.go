@@ -26,6 +26,12 @@ func buildReplayable(src []byte, slots []parse.Slot, stmt parse.Statement, env p
 	}
 	env.Replayable = false
 	p, err := build(src, slots, stmt, env)
+	// Only one of several shards could run such a write as it is.
+	if err == nil && p.Replay.Reason != "" && p.Fast == nil {
+		if interpreted := buildWithPureFunctions(src, slots, stmt, env); interpreted != nil {
+			return interpreted, nil
+		}
+	}
 	// An error must name the cause that the gateway cannot remove, such as a trigger.
 	if err == nil && p.Replay.Reason != "" {
 		p.Replay.Reason = cmp.Or(obstacle, p.Replay.Reason)
@@ -37,6 +43,38 @@ func buildReplayable(src []byte, slots []parse.Slot, stmt parse.Statement, env p
 func isInvalid(p *plan.Plan) bool {
 	op, isModify := p.Root.(*plan.Modify)
 	return isModify && op.Select == nil
+}
+
+// buildWithPureFunctions returns a plan in which the gateway evaluates the functions of a write.
+// It returns nil if it would evaluate none, or if one of them changes something.
+func buildWithPureFunctions(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (p *plan.Plan) {
+	b := newBuilder(src, slots, env)
+	if env.ForcedShard != "" || classOf(props.Body(stmt)) != plan.Write {
+		return nil
+	}
+	err := b.meter.Run(func() error {
+		if !b.mayCallFunction(stmt) {
+			return nil
+		}
+		a, err := b.analyze(bindable(stmt))
+		if err == nil {
+			p, err = a.interpreted(stmt, "a replay of its functions could have other results")
+		}
+		return err
+	})
+	if err != nil || p == nil { // the usual plan reports why the write cannot be replayed
+		return nil
+	}
+	functions := p.Root.(*plan.Interpret).Functions
+	for _, function := range functions {
+		if !function.IsPure {
+			return nil
+		}
+	}
+	if len(functions) == 0 {
+		return nil
+	}
+	return p
 }
 
 // judgeReplay sets Replay for a plan that has its properties.
