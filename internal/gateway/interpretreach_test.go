@@ -130,7 +130,7 @@ func (b *fixture) functionsLockInWrites(t *testing.T) {
 		"CREATE VIEW balance AS SELECT who, SUM(amount) AS spent FROM purchase GROUP BY who",
 		fmt.Sprintf(function, "spent(p int)", "RETURN (SELECT COALESCE(SUM(amount), 0) FROM purchase WHERE who = p)"),
 		fmt.Sprintf(function, "tax_rate()", "RETURN (SELECT n FROM tax WHERE k = 1)"),
-		fmt.Sprintf(function, "owes(p int)", "BEGIN DECLARE n int; SELECT spent(p) INTO n; RETURN n > 0; END"),
+		fmt.Sprintf(function, "has_spent(p int)", "BEGIN DECLARE n int; SELECT spent(p) INTO n; RETURN n > 0; END"),
 		fmt.Sprintf(function, "balance_of(p int)", "RETURN (SELECT spent FROM balance WHERE who = p)"),
 		fmt.Sprintf(function, "largest(p int)", "RETURN (WITH RECURSIVE r (n) AS (SELECT amount FROM purchase "+
 			"WHERE who = p UNION ALL SELECT n + 1 FROM r WHERE n < 0) SELECT MAX(n) FROM r)"),
@@ -147,7 +147,7 @@ func (b *fixture) functionsLockInWrites(t *testing.T) {
 		{"INSERT INTO bill SELECT who, spent(who) FROM purchase", billed + "120"},
 		{"CALL count_buyers()", billed + "2"},
 		{"DELETE FROM buyer WHERE spent(id) = 0", buyers + "2:0"},
-		{"DELETE FROM buyer WHERE NOT owes(id)", buyers + "2:0"},
+		{"DELETE FROM buyer WHERE NOT has_spent(id)", buyers + "2:0"},
 		{"UPDATE buyer SET total = spent(id) + tax_rate()", buyers + "2:122"},
 		{"UPDATE buyer SET total = 1 WHERE tax_rate() > 0", buyers + "2:2"},
 		{"UPDATE buyer SET total = (SELECT spent FROM balance WHERE who = id)", buyers + "2:120"},
@@ -155,6 +155,9 @@ func (b *fixture) functionsLockInWrites(t *testing.T) {
 		{"SET @v = spent(4)", "SELECT @v => 70"},
 		{"SET @v = (SELECT SUM(amount) FROM purchase)", "SELECT @v => 120"},
 		{"SET @v = (SELECT spent FROM balance WHERE who = 1)", "SELECT @v => 50"},
+		{"SET @v = (SELECT SUM(amount) FROM purchase WHERE EXISTS (SELECT 1 FROM information_schema.schemata))",
+			"SELECT @v => 120"},
+		{"UPDATE buyer JOIN balance ON who = id SET total = spent", buyers + "2:120"},
 		{"DO @v := (SELECT n FROM tax)", "SELECT @v => 1"},
 		{"SELECT spent(4) INTO @v", "SELECT @v => 0"}, // a query reads its snapshot
 	} {
@@ -170,6 +173,10 @@ func (b *fixture) functionsLockInWrites(t *testing.T) {
 	if !strings.Contains(explained, "stored-code") {
 		t.Errorf("the plan does not show that the gateway runs the function: %s", explained)
 	}
+	// A write takes only shared locks on the tables of a view that it joins.
+	expectAll(t, c, "BEGIN", "UPDATE buyer JOIN balance ON who = id SET total = spent")
+	expectAll(t, other, "SET innodb_lock_wait_timeout = 5", "SELECT SUM(amount) FROM purchase LOCK IN SHARE MODE => 120")
+	expectAll(t, c, "ROLLBACK")
 	// The function must also wait for a row that is not committed yet.
 	expectAll(t, other, "DELETE FROM purchase", "BEGIN", "INSERT INTO purchase VALUES (1, 50, 0)")
 	expectAll(t, c, "SET innodb_lock_wait_timeout = 1", "1205 DELETE FROM buyer WHERE spent(id) = 0")

@@ -198,7 +198,7 @@ func (s *Session) explain(snap *discovery.Snapshot, st *parse.ExplainStmt, sql [
 	if err != nil {
 		return s.fail(err)
 	}
-	// The session would plan this write again, and that plan can leave its functions to the gateway.
+	// The session would plan this write again, and might then run its functions itself.
 	if p.Fast == nil && s.prefersReplayable(p) {
 		env := s.env(snap)
 		env.Replayable = true

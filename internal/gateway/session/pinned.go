@@ -212,7 +212,7 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 	defer func(rows int64, found uint64) {
 		s.last.rowCount, s.last.foundRows = rows, found
 	}(s.last.rowCount, s.last.foundRows)
-	q, err := s.compileExpression(snap, sql)
+	q, err := compileExpression(s, snap, sql)
 	if err == nil {
 		// A restart of SET or DO would evaluate their earlier expressions twice.
 		if err = admitUnknownCode(s, q, snap); planIsStale(err) {
@@ -245,7 +245,7 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 
 // compileExpression is compile for a query that evaluates a part of SET or DO. In those statements,
 // a server reads the latest rows and takes shared locks, whereas a query would read its snapshot.
-func (s *Session) compileExpression(snap *discovery.Snapshot, sql []byte) (*query, error) {
+func compileExpression(s *Session, snap *discovery.Snapshot, sql []byte) (*query, error) {
 	// Stored code has chosen the locks of its own statements, and a replica serves no locking read.
 	if s.resp.step != nil || s.env(snap).Replica || s.back.Tx.IsSplit() {
 		return s.compile(snap, sql)
@@ -254,19 +254,13 @@ func (s *Session) compileExpression(snap *discovery.Snapshot, sql []byte) (*quer
 	if err != nil {
 		return nil, err
 	}
-	// A system table has no row locks, and some servers ask for a privilege to lock it.
-	readsSystemTable := false
-	parse.Walk(t.tree, func(n parse.Node) bool {
-		if ref, ok := n.(*parse.TableRef); ok {
-			database := cmp.Or(ref.Table.Schema.Name, s.back.Route.Scope.Database)
-			readsSystemTable = readsSystemTable || semantics.IsSystemSchema(database)
-		}
-		return !readsSystemTable
-	})
-	var edits parse.Edits
-	if !readsSystemTable {
-		semantics.AddSharedLocks(&edits, t.tree, s.back.Mode)
+	// Outside a transaction, the query gets a new snapshot, and its locks would end with it. They
+	// matter there only if a function writes what it has read.
+	if s.autocommits() && !s.code.CallsWriter(t.tree) {
+		return s.compile(snap, sql)
 	}
+	var edits parse.Edits
+	semantics.AddSharedLocks(&edits, t.tree, s.back.Route.Scope.Database, s.back.Mode)
 	return s.compileAs(query{snap: snap, isExpression: true}, edits.Apply(nil, sql))
 }
 

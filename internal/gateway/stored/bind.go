@@ -135,7 +135,7 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 	}
 	rewrite.KeepNames(&edits, s.Tree, s.Text, changed, r.back.Mode)
 	if locksReads {
-		semantics.AddSharedLocks(&edits, s.Tree, r.back.Mode)
+		semantics.AddSharedLocks(&edits, s.Tree, r.back.Route.Scope.Database, r.back.Mode)
 	}
 	if env.database != nil {
 		useClientName(&edits, s.Text, r.back.Mode, env.database)
@@ -584,7 +584,6 @@ func visibleColumns(def *catalog.Table) (positions []int) {
 	}
 	return positions
 }
-
 
 // useClientName replaces the name that a database has on the servers, which stored code uses.
 func useClientName(edits *parse.Edits, text []byte, mode parse.Mode, db *catalog.Database) {

@@ -162,7 +162,7 @@ func (f *frame) assignExpression(v *program.Variable, expression *program.SQL) e
 // asOneStatement calls run, which evaluates s and assigns the results to variables. If that fails
 // in a procedure, a server also undoes what the stored functions in s have written.
 func (f *frame) asOneStatement(s *program.SQL, run func() error) error {
-	if f.within != "" || !f.callsWriter(s.Tree) {
+	if f.within != "" || !f.CallsWriter(s.Tree) {
 		return run()
 	}
 	before, wasSecret, isRepeated := slices.Clone(f.locals), slices.Clone(f.isSecret), false

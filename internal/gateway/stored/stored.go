@@ -362,7 +362,7 @@ func (r *Runner) pace() error {
 func (r *Runner) AsOneStatement(tree parse.Statement, run func() error) error {
 	defer r.back.FixTime()()
 	// The enclosing statement of a function or trigger does that.
-	if r.within != "" || !r.callsWriter(tree) {
+	if r.within != "" || !r.CallsWriter(tree) {
 		return run()
 	}
 	if r.depth == 0 {
@@ -371,9 +371,9 @@ func (r *Runner) AsOneStatement(tree parse.Statement, run func() error) error {
 	return r.atomically(true, run)
 }
 
-// callsWriter reports whether a statement may call a stored function that writes, also through a
+// CallsWriter reports whether a statement may call a stored function that writes, also through a
 // view.
-func (r *Runner) callsWriter(tree parse.Statement) bool {
+func (r *Runner) CallsWriter(tree parse.Statement) bool {
 	return r.callsFunction(tree, props.Env.MayCallWriter)
 }
 

@@ -1,6 +1,8 @@
 package planner
 
 import (
+	"slices"
+
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -35,4 +37,25 @@ func evaluates(stmt parse.Statement) bool {
 		return x.Object == "TABLE"
 	}
 	return props.IsCompound(stmt)
+}
+
+// checkDatabaseOfViews refuses a plan that copies a view's call of DATABASE() into a query for
+// another database, such as one of information_schema. A server would return that name.
+func (b *builder) checkDatabaseOfViews(p *plan.Plan) error {
+	if p.Uses&props.HidesDatabaseUse == 0 || p.Root == nil {
+		return nil
+	}
+	var leavesDatabase func(plan.Op) bool
+	leavesDatabase = func(op plan.Op) bool {
+		isElsewhere := func(t *plan.GatherTable) bool { return t.Input.Database != b.env.Database }
+		if gather := plan.AsGather(op); gather != nil && slices.ContainsFunc(gather.Tables, isElsewhere) {
+			return true
+		}
+		return slices.ContainsFunc(op.Inputs(), leavesDatabase)
+	}
+	if !leavesDatabase(p.Root) {
+		return nil
+	}
+	return errcode.New(errcode.Unsupported, "a view with DATABASE() in a query that reads other databases",
+		"put the name of the database into the view instead")
 }

@@ -656,7 +656,9 @@ func (l *lockPlanner) selectColumns(ed *editor, columns []plan.LockColumn, filte
 func (d *dmlPlanner) readOnlyTables() (names []string) {
 	seen := map[string]bool{}
 	for _, s := range d.Root.Block.Sources {
-		if !s.Stored() || seen[s.Name] {
+		// The columns of a view that cannot be updated are no targets.
+		isReadOnlyView := s.IsView() && !updatable(s)
+		if !s.Stored() && !isReadOnlyView || seen[s.Name] {
 			return nil
 		}
 		seen[s.Name] = true
@@ -706,5 +708,10 @@ func (g *gatherer) onlyReadsForWrite(r *logical.Route) bool {
 	if write == nil || write.ownLocks {
 		return false
 	}
-	return all(r.Sources(), func(s *semantics.Source) bool { return slices.Contains(write.readOnly, s.Name) })
+	return all(r.Sources(), func(s *semantics.Source) bool {
+		for s.Block.View != nil { // the statement names only the outermost view
+			s = s.Block.View
+		}
+		return slices.Contains(write.readOnly, s.Name)
+	})
 }

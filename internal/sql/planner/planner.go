@@ -85,6 +85,9 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	if err := b.checkGatewayOnly(p.GatewayOnly, stmt); err != nil {
 		return b.interpretRoutines(stmt, err)
 	}
+	if err := b.checkDatabaseOfViews(p); err != nil {
+		return nil, err
+	}
 	b.judgeReplay(p, stmt)
 	p.Offset = b.offsetOf(props.Body(stmt))
 	p.NeedsSettings = p.NeedsSettings || b.needsSettings(p, stmt)

@@ -23,7 +23,8 @@ func (p *parser) noteLocking(tree parse.Statement) {
 		if name.Schema.Name != "" && (p.db == nil || name.Schema.Name != p.db.Name) {
 			return true
 		}
-		return table != nil && (table.View != nil || !isQuery && len(table.Triggers) > 0)
+		mayFire := table != nil && !isQuery && len(table.Triggers) > 0
+		return mayFire || table != nil && table.View != nil
 	}
 	parse.Walk(tree, func(n parse.Node) bool {
 		switch x := n.(type) {
