@@ -93,7 +93,11 @@ func (b *fixture) objectsOverDatabases(t *testing.T) {
 	} {
 		expectRejected(t, c, sql, 1235, "an alias")
 	}
-	expectAll(t, c, "DROP VIEW seen", "DROP TABLE same, spread", "DROP TABLE ta.same", "DROP TABLE `ta-2`.same",
+	// The shards would evaluate DATABASE() in another database, and find no table.
+	expectAll(t, c, "CREATE VIEW own AS SELECT COUNT(*) AS n FROM information_schema.tables "+
+		"WHERE table_schema = DATABASE()")
+	expectRejected(t, c, "SELECT n FROM own", 1235, "DATABASE()")
+	expectAll(t, c, "DROP VIEW seen, own", "DROP TABLE same, spread", "DROP TABLE ta.same", "DROP TABLE `ta-2`.same",
 		"DROP TABLE tb.same, tb.spread, tb.seen")
 }
 
