@@ -175,7 +175,8 @@ func (b *fixture) functionsLockInWrites(t *testing.T) {
 	}
 	// A write takes only shared locks on the tables of a view that it joins.
 	expectAll(t, c, "BEGIN", "UPDATE buyer JOIN balance ON who = id SET total = spent")
-	expectAll(t, other, "SET innodb_lock_wait_timeout = 5", "SELECT SUM(amount) FROM purchase LOCK IN SHARE MODE => 120")
+	expectAll(t, other, "SET innodb_lock_wait_timeout = 5",
+		"SELECT SUM(amount) FROM purchase LOCK IN SHARE MODE => 120")
 	expectAll(t, c, "ROLLBACK")
 	// The function must also wait for a row that is not committed yet.
 	expectAll(t, other, "DELETE FROM purchase", "BEGIN", "INSERT INTO purchase VALUES (1, 50, 0)")

@@ -52,8 +52,9 @@ func hasCode(err error, code errcode.Code) bool {
 func (b hotFixture) writerLosesConnection(t *testing.T) {
 	root := b.dial(t, "main")
 	expectAll(t, root, "CREATE TABLE kept (n int) ENGINE = MyISAM",
-		"CREATE FUNCTION f() RETURNS int READS SQL DATA BEGIN INSERT INTO kept VALUES (1); "+
-			"RETURN SLEEP(IF((SELECT COUNT(*) FROM kept) = 1, 60, 0)); END",
+		// With a subquery in place of SELECT ... INTO, the gateway would run it for SET and DO.
+		"CREATE FUNCTION f() RETURNS int READS SQL DATA BEGIN DECLARE calls int; INSERT INTO kept VALUES (1); "+
+			"SELECT COUNT(*) INTO calls FROM kept; RETURN SLEEP(IF(calls = 1, 60, 0)); END",
 		"CREATE VIEW calls AS SELECT f() AS x")
 	for _, tc := range []struct{ before, command string }{
 		{"DO 0", "SELECT f()"},
@@ -159,7 +160,10 @@ func (b hotFixture) outageFollowsWrite(t *testing.T) {
 	}
 	b.await(t, "the shard is lost", func() bool { return strings.HasPrefix(runLine(c, lost), "error") })
 
-	expectCode(t, c, "DO adds_row(), ("+lost+")", errcode.PartialCommand)
+	// A failed DO undoes the writes of its functions, so the client may repeat it.
+	expectCode(t, c, "DO adds_row(), ("+lost+")", errcode.ServerUnreachable)
+	expect(t, c, "SELECT COUNT(*) FROM log", "0")
+	expectCode(t, c, "DO adds_row(); "+lost, errcode.PartialCommand)
 	expect(t, c, "SELECT COUNT(*) FROM log", "1")
 	// This statement commits the transaction before it fails.
 	expectCode(t, c, "BEGIN; INSERT INTO log VALUES (1); LOCK TABLES shop.sbtest1 READ", errcode.PartialCommand)
