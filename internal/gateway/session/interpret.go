@@ -303,6 +303,9 @@ func (h codeHost) Catalog(database string) (*catalog.Catalog, error) {
 	if h.s.back.Route.Snapshot().Databases[database] == nil {
 		return nil, nil
 	}
+	if h.s.meta.Schemas == nil { // nothing loads catalogs
+		return h.s.shared.Targets.Current().Catalog, nil
+	}
 	err := h.s.meta.LoadDatabase(database, true)
 	return h.s.shared.Targets.Current().Catalog, err
 }
