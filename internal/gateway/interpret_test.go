@@ -18,6 +18,7 @@ func TestStoredCode(t *testing.T) {
 		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: []keyspaceLayout{keyspace}}, func(*Config) {})
 		t.Run("script", b.storedCodeScript)
 		t.Run("other databases", b.codeFromOtherDatabases)
+		t.Run("functions of a compact database", b.functionsOfCompactDatabase)
 		t.Run("sequence of another database", b.sequenceOfOtherDatabase)
 		t.Run("repeated keys", b.codeOnRepeatedKeys)
 		t.Run("old snapshot", b.codeInOldSnapshot)

@@ -36,6 +36,37 @@ func (b *fixture) codeFromOtherDatabases(t *testing.T) {
 	}
 }
 
+// functionsOfCompactDatabase has writes call functions that only one of their shards has.
+func (b *fixture) functionsOfCompactDatabase(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	b.addDatabase(t, "tools", "code", 0x10, `{"sharded": false}`)
+	b.addDatabase(t, "apart", "code", 0x90, `{"sharded": false}`)
+	expectAll(t, connect(t, b.addr, "tools"), "CREATE TABLE rate (k int PRIMARY KEY, n int)",
+		"INSERT INTO rate VALUES (1, 10), (4, 40)",
+		"CREATE FUNCTION twice(n int) RETURNS int DETERMINISTIC RETURN 2 * n",
+		"CREATE FUNCTION rate_of(p int) RETURNS int READS SQL DATA RETURN (SELECT n FROM rate WHERE k = p)")
+	for database, placement := range map[string]string{"code": " SHARD BY (id)", "apart": ""} {
+		c := connect(t, b.addr, database)
+		const sum = "SELECT SUM(n) FROM rated => "
+		expectAll(t, c, "CREATE TABLE rated (id int PRIMARY KEY, n int)"+placement,
+			"INSERT INTO rated VALUES (1, tools.twice(1))", "INSERT INTO rated VALUES (4, tools.twice(2))", sum+"6",
+			"UPDATE rated SET n = n + tools.rate_of(id)", sum+"56",
+			"INSERT INTO rated VALUES (1, 0), (4, 0) ON DUPLICATE KEY UPDATE n = tools.twice(n)", sum+"112",
+			"DELETE FROM rated WHERE n > tools.twice(20)", sum+"24")
+		// Any shard may be asked to describe the statement.
+		for id := 5; id < 9; id++ {
+			statement, err := c.Prepare(t.Context(), "INSERT INTO rated VALUES (?, tools.twice(tools.rate_of(?)))")
+			if err != nil {
+				t.Fatalf("prepare in %s: %v", database, err)
+			}
+			statement.Close(t.Context())
+			expectAll(t, c, "PREPARE s FROM 'INSERT INTO rated VALUES (?, tools.twice(tools.rate_of(?)))'",
+				fmt.Sprint("SET @k = 1, @id = ", id), "EXECUTE s USING @id, @k")
+		}
+		expectAll(t, c, sum+"104")
+	}
+}
+
 // sequenceOfOtherDatabase uses a sequence from a database with another home. The copy of the
 // sequence there would start at 1 again, so each use must continue the count or be refused.
 func (b *fixture) sequenceOfOtherDatabase(t *testing.T) {

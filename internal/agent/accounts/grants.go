@@ -148,6 +148,19 @@ func (g grants) beyond(other grants) (out []string) {
 	return out
 }
 
+// afterRevoking returns g without the privileges on columns that a server removes along with the
+// same privilege on their table, when that is revoked because wanted lacks it.
+func (g grants) afterRevoking(wanted grants) grants {
+	out := grants{}
+	for object, names := range g {
+		out[object] = slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+			privilege, column := splitColumn(name)
+			return column != "" && slices.Contains(names, privilege) && !slices.Contains(wanted[object], privilege)
+		})
+	}
+	return out
+}
+
 // grantChanges returns the statements that give a its grants. A privilege that it keeps is never
 // revoked in between, because its sessions and stored code are running.
 func (a *account) grantChanges(have grants) (statements []string) {
@@ -155,6 +168,7 @@ func (a *account) grantChanges(have grants) (statements []string) {
 		for _, s := range have.beyond(a.grants) {
 			statements = append(statements, "REVOKE "+s+" FROM "+a.sql())
 		}
+		have = have.afterRevoking(a.grants)
 	}
 	for _, s := range a.grants.beyond(have) {
 		s = "GRANT " + s + " TO " + a.sql()

@@ -34,6 +34,17 @@ func FuzzGrants(f *testing.F) {
 	})
 }
 
+// A server's REVOKE on a table also removes that privilege from the columns.
+func TestColumnOutlastsRevokeOnItsTable(t *testing.T) {
+	a := &account{Account: flavor.Account{User: "u", Host: "%"}, grants: grants{}}
+	a.grants.onObject("shop", grant.Object{Table: "t"}.WithColumn("a"), grant.Select)
+	got := a.grantChanges(parseGrants([]string{"GRANT SELECT, SELECT (`a`) ON `shop`.`t` TO `u`@`%`"}))
+	want := []string{"REVOKE SELECT ON `shop`.`t` FROM 'u'@'%'", "GRANT SELECT (`a`) ON `shop`.`t` TO 'u'@'%'"}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 // TestForgedUser checks that a record, which any gateway can write, grants nothing beyond the
 // keyspace and cannot name a system account.
 func TestForgedUser(t *testing.T) {

@@ -264,7 +264,9 @@ func (s Set) Within(database string) Set {
 	}
 	for o, p := range s {
 		p &= o.All() &^ whole
-		if o.Column != "" {
+		// If a privilege on the database allows a write, MySQL looks for SELECT on the columns
+		// that the write reads, but not for SELECT on their table.
+		if o.Column != "" && whole == 0 {
 			p &^= s[o.WithColumn("")]
 		}
 		if o.Database == database && o.Table != "" && p != 0 {

@@ -308,7 +308,9 @@ func (d *Decomposition) pushFilters(r *Route) {
 		}
 		evaluable := x.over(sources)
 		if evaluable && x.subquery { // the subquery's rows must be on the same shard
-			evaluable = !sources[0].Open && d.colocate(sources, x.tables) != nil
+			// A server does not pass a locking clause on to all tables of a view.
+			escapesLocks := d.LocksAll && slices.ContainsFunc(x.tables, (*semantics.Source).IsView)
+			evaluable = !sources[0].Open && !escapesLocks && d.colocate(sources, x.tables) != nil
 		}
 		// A part of the condition may still reduce the rows.
 		if !evaluable {

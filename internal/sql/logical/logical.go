@@ -53,6 +53,9 @@ type Tree struct {
 	// FirstCopies lists the reference tables that must be read on their first shard, and so are
 	// not co-located with other tables. The caller sets it before it asks for any placement.
 	FirstCopies []*semantics.Source
+	// LocksAll is true if every table must be read with a locking clause, also in subqueries. The
+	// caller sets it before Decompose.
+	LocksAll bool
 	// BoundedLocks is true if a condition ends each locking block at about its LIMIT, in the order
 	// of its ORDER BY. The caller sets it before Decompose.
 	BoundedLocks bool

@@ -70,11 +70,34 @@ func (b *builder) withStandIns(stmt parse.Statement) (text []byte, database stri
 		renamed[[2]string{s.Schema, s.Name}] = true
 	}
 	a.dropUnusedCTEs(ed)
+	a.replaceAbsentFunctions(ed)
 	if len(ed.edits) == 0 {
 		return nil, ""
 	}
 	ed.dropSchemas(stmt, func(t parse.TableName) bool { return renamed[[2]string{t.Schema.Name, t.Name.Name}] })
 	return ed.compile(a.b.statementSpan()).Append(nil, src, nil), database
+}
+
+// replaceAbsentFunctions gives a stand-in to each function whose database is missing on a shard
+// that the statement writes. The stand-in has types close to those of its parameters and result.
+func (a *analysis) replaceAbsentFunctions(ed *editor) {
+	a.b.walk(a.Root.Node, func(n parse.Node) bool {
+		db, def := a.functionOf(a.Unit, n)
+		if def == nil || !a.writesShardWithout(db) {
+			return true
+		}
+		call := n.(*parse.FuncCall)
+		if len(call.Args) != len(def.Params) { // the execution reports it
+			return true
+		}
+		text, end := "IF(TRUE", call.Start
+		for i, argument := range call.Args {
+			ed.replace(parse.Span{Start: end, End: argument.Range().Start}, text+" AND ISNULL(CAST(")
+			text, end = " AS "+castTarget(&def.Params[i].Type)+"))", argument.Range().End
+		}
+		ed.replace(parse.Span{Start: end, End: call.End}, text+", CAST(NULL AS "+castTarget(&def.Returns)+"), NULL)")
+		return true
+	})
 }
 
 // standIn returns a derived table with the visible columns of s, and types close to theirs.

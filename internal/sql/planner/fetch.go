@@ -237,6 +237,9 @@ func (g *gatherer) shardText(r *logical.Route, u *semantics.Unit, root parse.Nod
 		}
 		return true
 	})
+	if g.LocksAll { // the clause of the route does not reach its subqueries
+		lockNested(ed, root)
+	}
 	return ed.compile(root.Range())
 }
 
@@ -268,7 +271,9 @@ func (g *gatherer) implied(r *logical.Route, filter logical.Filter) *plan.Text {
 
 // lockClause returns the locking clauses that apply to the tables of r.
 func (g *gatherer) lockClause(r *logical.Route) (out string) {
-	if r.Select.Locking == nil {
+	// MySQL rejects a clause on information_schema, and the client has not written this one.
+	isSystem := r.Inputs[0].Kind == semantics.System
+	if r.Select.Locking == nil || isSystem && g.LocksAll {
 		return ""
 	}
 	if g.onlyReadsForWrite(r) {

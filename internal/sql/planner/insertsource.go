@@ -234,7 +234,7 @@ func (ins *insertPlanner) planSource() (err error) {
 		return err
 	}
 	// The plan serves all isolation levels.
-	if op.UnlockedSource, err = ins.b.gatherText(query); err != nil {
+	if op.UnlockedSource, err = ins.b.gatherText(query, false); err != nil {
 		return err
 	}
 	op.UnlockedSource.Database = op.Source.Database
@@ -307,8 +307,8 @@ func (ins *insertPlanner) inDerivedTable(s *semantics.Source) bool {
 	})
 }
 
-// gatherText is like subplan, but always gathers.
-func (b *builder) gatherText(t *plan.Text) (*plan.Gather, error) {
+// gatherText is like subplan, but always gathers. locksAll is as in logical.Tree.
+func (b *builder) gatherText(t *plan.Text, locksAll bool) (*plan.Gather, error) {
 	sub, stmt, err := b.derive(t)
 	if err != nil {
 		return nil, err
@@ -317,6 +317,7 @@ func (b *builder) gatherText(t *plan.Text) (*plan.Gather, error) {
 	if err != nil {
 		return nil, err
 	}
+	a.LocksAll = locksAll
 	a.guardPositions()
 	if err := a.checkDistributable(); err != nil {
 		return nil, err
@@ -332,7 +333,7 @@ func (b *builder) gatherText(t *plan.Text) (*plan.Gather, error) {
 // gatherLocked is like gatherText, but reads the latest rows with shared locks as an INSERT does.
 // database runs a query that names no other.
 func (b *builder) gatherLocked(t *plan.Text, database string) (*plan.Gather, error) {
-	gather, err := b.gatherText(t)
+	gather, err := b.gatherText(t, true)
 	if err != nil {
 		return nil, err
 	}

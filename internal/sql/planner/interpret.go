@@ -92,6 +92,44 @@ func (b *builder) interpretForLocks(stmt parse.Statement) (*plan.Plan, error) {
 	return a.interpreted(stmt, "its functions must lock the rows that they read")
 }
 
+// interpretAbsentFunctions returns the plan of a write that calls a function whose database is
+// missing on a shard of the written table. It returns nil for any other statement.
+func (b *builder) interpretAbsentFunctions(stmt parse.Statement) (*plan.Plan, error) {
+	isRouted := b.env.ForcedShard == "" && b.env.VSchema != nil
+	if !isRouted || classOf(props.Body(stmt)) != plan.Write || !b.mayCallFunction(stmt) {
+		return nil, nil
+	}
+	a, err := b.analyze(bindable(stmt))
+	if err != nil { // the usual planning reports it
+		return nil, nil
+	}
+	// The query of an INSERT ... SELECT is planned by itself, on shards that have its functions.
+	var source parse.Node
+	if insert, ok := a.Root.Node.(*parse.InsertStmt); ok && insert.Query != nil {
+		source = insert.Query
+	}
+	var absent *catalog.Routine
+	a.Walk(a.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
+		if db, def := a.functionOf(u, n); def != nil && a.writesShardWithout(db) {
+			absent = def
+		}
+		return absent == nil && n != source
+	})
+	if absent == nil {
+		return nil, nil
+	}
+	return a.interpreted(stmt, "not every shard that it writes has function "+absent.Name)
+}
+
+// writesShardWithout reports whether the statement may write on a shard that lacks db.
+func (a *analysis) writesShardWithout(db *vschema.Database) bool {
+	return slices.ContainsFunc(constraint.WritesOf(a.Statement), func(w constraint.Write) bool {
+		t := w.Table
+		isBeside := t.Placement() == vschema.Unsharded && vschema.ShareShard(db, db.Home, t.Database, t.KeyspaceID())
+		return !isBeside && !isWherever(db, t.Database)
+	})
+}
+
 // mayCallFunction spares most statements a second analysis.
 func (b *builder) mayCallFunction(stmt parse.Statement) (found bool) {
 	parse.Walk(bindable(stmt), func(n parse.Node) bool {

@@ -33,7 +33,7 @@ func BuildLockQuery(src []byte, env plan.Env, gather bool) (op plan.Op, err erro
 	text := plan.FixedText(string(src))
 	err = b.meter.Run(func() (err error) {
 		if gather {
-			op, err = b.gatherText(text)
+			op, err = b.gatherText(text, false)
 			return err
 		}
 		p, err := b.subplan(text)
@@ -105,12 +105,16 @@ func (b *builder) lockOnAllCopies(p *plan.Plan) {
 
 // hidesRowsFromLocks reports whether the query stands for a part of a write or for an expression,
 // and has a locking clause that a server would not pass on to all tables below it. A server
-// passes it only into a view that it merges, and never into that view's subqueries.
+// passes it only into a view that it merges, and never into that view's subqueries. MySQL also
+// rejects a clause that reaches information_schema through a view.
 func (a *analysis) hidesRowsFromLocks() bool {
 	if !a.b.env.LocksInFunctions && a.b.root().write == nil {
 		return false
 	}
 	return slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool {
+		if s.Kind == semantics.System {
+			return s.Block.View != nil && s.Block.Locking != nil
+		}
 		return s.Query != nil && s.Block.Locking != nil && hasUnlockedTable(s)
 	})
 }

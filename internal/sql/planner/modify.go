@@ -471,16 +471,15 @@ func lockNested(ed *editor, root parse.Node) {
 		case *parse.SetOpStmt:
 			isArm[x.Left] = true
 			isArm[x.Right] = true
-		case *parse.SelectStmt:
-			// The caller locks the root, a client's own clause stays, and SELECT 1 reads nothing.
-			clause := semantics.SharedLockClause(x, ed.b.env.Mode)
-			if n == root || x.Lock != nil || clause == "" {
+		case parse.Query:
+			clause, span := semantics.MissingSharedLock(x, ed.b.env.Mode), x.Range()
+			if n == root || clause == "" { // the caller locks the root
 				break
 			}
-			ed.insert(x.End, clause)
+			ed.insert(span.End, clause)
 			if isArm[x] { // an arm of UNION can have a locking clause only in parentheses
-				ed.insert(x.Start, "(")
-				ed.insert(x.End, ")")
+				ed.insert(span.Start, "(")
+				ed.insert(span.End, ")")
 			}
 		}
 		return true

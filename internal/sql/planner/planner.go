@@ -46,6 +46,9 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	if p, err := b.interpretExpressions(stmt); p != nil || err != nil {
 		return p, err
 	}
+	if p, err := b.interpretAbsentFunctions(stmt); p != nil || err != nil {
+		return p, err
+	}
 	p, err := b.statement(stmt)
 	if err != nil {
 		return b.interpretRoutines(stmt, err)

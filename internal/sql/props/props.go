@@ -146,6 +146,10 @@ func (e Env) Derive(s Statement) Properties {
 	if code.callsDatabase {
 		p.Uses |= HidesDatabaseUse
 	}
+	// The function needs the session's transaction and locks just as if the statement named it.
+	if code.viewCallsFunction {
+		p.Uses |= CallsStored
+	}
 	p.ReadColumns, p.ReadsServerFilled = e.readColumns(s, uses)
 	// A read on one server sees one clock by itself, and is never replayed.
 	usesClock := e.usesClock(s, uses)

@@ -25,6 +25,8 @@ type finder struct {
 	// callsDatabase is true if a view, a default or a generated column has DATABASE(). Unlike a
 	// routine, it gets the default database of the statement.
 	callsDatabase bool
+	// viewCallsFunction is true if a view calls a stored function.
+	viewCallsFunction bool
 	// callsDefault is true if any text may have DEFAULT(column). hasDistantSequence is true if any
 	// table has a default from a sequence of another shard.
 	callsDefault, hasDistantSequence bool
@@ -201,6 +203,7 @@ func CallsDatabase(text parse.Cursor) bool {
 
 // addRoutine adds a function or procedure of k. r may be nil.
 func (f *finder) addRoutine(db *catalog.Database, r *catalog.Routine) {
+	f.viewCallsFunction = f.viewCallsFunction || r != nil && f.views > 0
 	if r != nil && f.seen.add([2]any{r, f.crossings > 0}) {
 		if f.crossings+f.views > 0 {
 			f.indirect = append(f.indirect, routineIn{db, r})

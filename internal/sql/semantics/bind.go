@@ -396,9 +396,9 @@ func aggregateOwner(f *parse.FuncCall, sc *scope) *Block {
 	return cmp.Or(nearest, sc.block)
 }
 
-// SharedLockClause returns the clause, with a leading space, that makes a SELECT lock the rows of
+// sharedLockClause returns the clause, with a leading space, that makes a SELECT lock the rows of
 // its tables in share mode. It returns "" if the SELECT has nothing to lock.
-func SharedLockClause(x *parse.SelectStmt, mode parse.Mode) string {
+func sharedLockClause(x *parse.SelectStmt, mode parse.Mode) string {
 	names, hasFunction := lockableTables(x.From)
 	switch {
 	case len(x.From) == 0, hasFunction && len(names) == 0:

@@ -93,6 +93,11 @@ func (s scope) valueFor(v value, t *dataType) string {
 	if !s.IsMariaDB && isFloat && strings.HasPrefix(t.sql, v.sql+"(") {
 		return "(" + v.name + " + 0)"
 	}
+	// MySQL takes any TEXT or BLOB for a number without a warning, unlike other strings.
+	isNumeric := t.class == integer || t.class == fraction
+	if !s.IsMariaDB && isNumeric && v.isLong() && v.sql != "JSON" {
+		return "CONCAT(" + v.name + ")"
+	}
 	return v.name
 }
 
@@ -330,8 +335,12 @@ func (s scope) writeTo(target int) string {
 				"k = COALESCE("+t.name+".k, 0) + 1", "u = "+s.key(), t.raiseID())
 		}},
 		option{5, func() string {
-			return "UPDATE " + ignore + t.name + " SET " + s.assignment(t) + script.Optional(", "+s.assignment(t)) +
-				rows()
+			first, second := s.assignment(t), s.assignment(t)
+			// Another value could violate a second constraint, and a write may report either.
+			if t.isParent && (first == t.raiseID() || second == t.raiseID()) {
+				return "UPDATE " + ignore + t.name + " SET " + t.raiseID() + rows()
+			}
+			return "UPDATE " + ignore + t.name + " SET " + first + script.Optional(", "+second) + rows()
 		}},
 		option{1, func() string { return "UPDATE " + t.name + " SET " + s.assignment(t) + " WHERE " + s.oneRow(t) }},
 		option{2, func() string { return "DELETE FROM " + t.name + rows() }},

@@ -216,7 +216,13 @@ func (b *tableBuilder) addIntegers() {
 // addColumn adds a column of any type.
 func (b *tableBuilder) addColumn(name string) {
 	if name == "c0" && b.hasCode {
-		b.define(value{name, pick(b.dice, codeTypes())}, " NOT NULL")
+		code := pick(b.dice, codeTypes())
+		// With a unique key on its prefix, MySQL finds the padded value '12\0\0' for c0 = '12'.
+		hasPrefixKey := strings.HasSuffix(b.constraints[0], "(c0(2))")
+		if !b.IsMariaDB && hasPrefixKey && code.sql == "BINARY(4)" {
+			code.sql = "VARBINARY(6)"
+		}
+		b.define(value{name, code}, " NOT NULL")
 		return
 	}
 	c, attributes := value{name, pick(b.dice, b.types)}, " NULL"

@@ -175,12 +175,39 @@ func Expression(text string, mariaDB bool) string {
 	return strings.NewReplacer(`\\`, `\`, `\'`, `'`).Replace(text)
 }
 
+// withoutRollupWrappers returns the query of a view as a server can parse it. Under ROLLUP, MySQL
+// prints the internal functions with which it wraps each grouping expression and aggregate.
+func withoutRollupWrappers(definition string) string {
+	if !strings.Contains(definition, "rollup_") {
+		return definition
+	}
+	text := []byte(definition)
+	tokens := parse.Lexemes(text, parse.Mode{})
+	var edits parse.Edits
+	for i := range tokens {
+		call := tokens[i:]
+		// The name of a stored function would be quoted, and thus no word.
+		if !call.Starts("ROLLUP_GROUP_ITEM", "(") && !call.Starts("ROLLUP_SUM_SWITCHER", "(") {
+			continue
+		}
+		rest := call[1:]
+		arguments := rest.Group().Items()
+		if len(arguments) == 0 || arguments[0].Empty() {
+			continue
+		}
+		wrapped, closing := arguments[0], call[len(call)-len(rest)-1]
+		edits.Replace(parse.Span{Start: call[0].Start, End: wrapped[0].Start}, "")
+		edits.Replace(parse.Span{Start: wrapped[len(wrapped)-1].End, End: closing.End}, "")
+	}
+	return string(edits.Apply(nil, text))
+}
+
 func (l *tableReader) views() error {
 	err := l.each("VIEW_DEFINITION, DEFINER, SECURITY_TYPE, IS_UPDATABLE, CHECK_OPTION, COLLATION_CONNECTION",
 		"VIEWS", "", func(t *catalog.Table, f []string) {
 			t.View = &catalog.View{
-				Definition: f[0], Definer: f[1], Invoker: f[2] == "INVOKER", Updatable: f[3] == "YES",
-				CheckOption: f[4], Collation: value.Word(f[5]),
+				Definition: withoutRollupWrappers(f[0]), Definer: f[1], Invoker: f[2] == "INVOKER",
+				Updatable: f[3] == "YES", CheckOption: f[4], Collation: value.Word(f[5]),
 			}
 		})
 	if err != nil || l.mariaDB {
