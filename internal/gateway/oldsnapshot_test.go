@@ -23,11 +23,12 @@ var (
 	snapshotQueries = []string{
 		"SELECT id, v FROM {t}",
 		"SELECT id, SUM(v) AS v FROM {t} GROUP BY id",
-		"SELECT id, SUM(v) AS v FROM {t} GROUP BY id WITH ROLLUP HAVING id > 0",
+		"SELECT id, SUM(DISTINCT v) AS v FROM {t} GROUP BY id WITH ROLLUP HAVING id > 0",
 		"SELECT id, v FROM {t} UNION SELECT id, v FROM {t}",
 		"SELECT id, v FROM {t} a WHERE v = (SELECT MAX(v) FROM {t} b WHERE b.id = a.id)",
 		"SELECT id, v FROM {t} a WHERE EXISTS (SELECT 1 FROM {t}_1 b WHERE b.id = a.id AND b.v = a.v)",
 		"SELECT a.id, b.v FROM {t} a LEFT JOIN {t} b ON b.id = a.id AND b.v IN (SELECT v FROM {t}_0 WHERE id = b.id)",
+		"SELECT a.id, b.v FROM {t} a LEFT JOIN {t} b ON b.id = a.id AND b.v IN (SELECT v FROM {t}_1 WHERE id = b.id)",
 		"SELECT id, (SELECT v FROM {t} b WHERE b.id = a.id) AS v FROM {t} a",
 		"SELECT id, {t}_returns(id) AS v FROM {t}",
 		"SELECT id, {t}_selects(id) AS v FROM {t}",

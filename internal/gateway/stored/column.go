@@ -39,7 +39,7 @@ func (w *writer) isMissing(r *row, column int) bool {
 // store gives a column of the new row a value. One that the gateway need not know is left for the
 // server to convert, unless code could notice that the conversion fails too late.
 func (w *writer) store(r *row, column int, d datum) (err error) {
-	mayFireInVain := w.isStrict && w.leavesTraces && w.hasTriggers("BEFORE", r.event)
+	mayFireInVain := w.mayReject(column) && w.leavesTraces && w.hasTriggers("BEFORE", r.event)
 	mayLoseDateCheck := isTemporal(&w.def.Columns[column].Type) && w.mayAssignTime() // see storeStep
 	isConvertedEarly := w.isObserved || mayFireInVain || mayLoseDateCheck
 	inColumn := place{use: program.Stored, column: &w.def.Columns[column].Type}
@@ -59,6 +59,12 @@ func (w *writer) store(r *row, column int, d datum) (err error) {
 	return w.firstError(r, w.checkNull(r, column))
 }
 
+// mayReject reports whether a value that does not fit a column is an error. MySQL rejects invalid
+// JSON in any sql_mode.
+func (w *writer) mayReject(column int) bool {
+	return w.isStrict || !w.mariaDB && w.def.Columns[column].Kind == value.KindJSON
+}
+
 // mayAssignTime reports whether a BEFORE trigger names a date or time of NEW.
 func (w *writer) mayAssignTime() bool {
 	isTime := func(column int) bool { return isTemporal(&w.def.Columns[column].Type) }
@@ -73,10 +79,13 @@ func (w *writer) convertFor(column int, d datum) (datum, error) {
 // firstError returns the error of an unconverted value, which a server would have met before err.
 // If there is none, it returns err, which may be nil.
 func (w *writer) firstError(r *row, err error) error {
-	if !w.isStrict || !w.mayFollowRows(err) {
+	if !w.mayFollowRows(err) {
 		return err
 	}
 	for _, column := range r.unconverted {
+		if !w.mayReject(column) {
+			continue
+		}
 		if _, earlier := w.convertFor(column, r.after[column]); earlier != nil {
 			w.raised = slices.DeleteFunc(w.raised, isError)
 			return earlier

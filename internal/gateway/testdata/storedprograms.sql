@@ -732,3 +732,8 @@ SET sql_mode = ''
 INSERT INTO parent VALUES (0)
 INSERT INTO child (id, p) VALUES (2, NULL)
 INSERT INTO child (id, k) VALUES (2, NULL)
+
+@section invalid JSON precedes the error of a trigger
+SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW INSERT INTO u VALUES (4, 4, 'b')
+SET sql_mode = ''
+INSERT INTO t (id, k, j) VALUES (2, 2, '{')

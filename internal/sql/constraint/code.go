@@ -587,7 +587,16 @@ func (x *code) write(w Write) {
 // call checks a call of r, which is nil unless it is a routine of the database. u binds the
 // arguments of a function.
 func (x *code) call(database string, r *catalog.Routine, args []parse.Expr, u *semantics.Unit) {
-	if r == nil || !x.isOwnDatabase(database) {
+	if !x.isOwnDatabase(database) {
+		// Only a spread database is on every shard. One that does not exist yet may be compact.
+		other := x.VSchema.Database(database)
+		isEverywhere := semantics.IsSystemSchema(database) || other != nil && other.Sharded
+		if x.database.Sharded && !isEverywhere {
+			x.fail(x.elsewhere("its call of a routine of database " + database))
+		}
+		return
+	}
+	if r == nil {
 		return
 	}
 	callee := x.routine(x.database, r)

@@ -270,7 +270,7 @@ func (d *Decomposition) mergeOuter(routes []*Route, outer *Join) bool {
 		movable := true
 		for _, cond := range conds {
 			x := d.inspectCond(cond)
-			movable = movable && x.over(visible)
+			movable = movable && x.over(visible) && !d.escapesLocks(x)
 			read = append(read, x.tables...)
 		}
 		if !movable || d.colocate(r.Sources(), read) == nil {
@@ -284,6 +284,12 @@ func (d *Decomposition) mergeOuter(routes []*Route, outer *Join) bool {
 		return true
 	}
 	return false
+}
+
+// escapesLocks reports whether a shard that evaluates a condition could read rows without the locks
+// that Tree.LocksAll requires. A server does not pass a locking clause on to all tables of a view.
+func (d *Decomposition) escapesLocks(x traits) bool {
+	return d.LocksAll && slices.ContainsFunc(x.tables, (*semantics.Source).IsView)
 }
 
 // omit removes a condition from the final query.
@@ -308,9 +314,7 @@ func (d *Decomposition) pushFilters(r *Route) {
 		}
 		evaluable := x.over(sources)
 		if evaluable && x.subquery { // the subquery's rows must be on the same shard
-			// A server does not pass a locking clause on to all tables of a view.
-			escapesLocks := d.LocksAll && slices.ContainsFunc(x.tables, (*semantics.Source).IsView)
-			evaluable = !sources[0].Open && !escapesLocks && d.colocate(sources, x.tables) != nil
+			evaluable = !sources[0].Open && !d.escapesLocks(x) && d.colocate(sources, x.tables) != nil
 		}
 		// A part of the condition may still reduce the rows.
 		if !evaluable {

@@ -218,5 +218,16 @@ func (b *builder) checkView(x *parse.DDLStmt, database *vschema.Database) error 
 			return err
 		}
 	}
-	return nil
+	// Every shard stores the view of a spread database, and one that lacks a function rejects it.
+	var err error
+	b.walk(x.Query, func(n parse.Node) bool {
+		if f, isCall := n.(*parse.FuncCall); isCall && database.Sharded {
+			if other := b.database(f.Schema.Name); other != nil && !other.Sharded {
+				function := &vschema.Table{Database: other, Name: strings.ToLower(f.Name)}
+				err = checkBeside("view "+x.Tables[0].Name.Name, database, function)
+			}
+		}
+		return err == nil
+	})
+	return err
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
@@ -23,7 +24,18 @@ func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, data
 	b := newBuilder(src, nil, env)
 	// If the meter stops this, a server gets the original statement and reports what it lacks.
 	_ = b.meter.Run(func() error {
-		text, database = b.withStandIns(stmt)
+		edited, target := b.withoutAbsentFunctions(stmt)
+		if edited == nil {
+			text, database = b.withStandIns(stmt)
+			return nil
+		}
+		tree, err := parse.Parse(edited, env.Mode)
+		if err != nil {
+			return err
+		}
+		if text, database = Describe(edited, tree, env); text == nil {
+			text, database = edited, target
+		}
 		return nil
 	})
 	return text, database
@@ -70,7 +82,6 @@ func (b *builder) withStandIns(stmt parse.Statement) (text []byte, database stri
 		renamed[[2]string{s.Schema, s.Name}] = true
 	}
 	a.dropUnusedCTEs(ed)
-	a.replaceAbsentFunctions(ed)
 	if len(ed.edits) == 0 {
 		return nil, ""
 	}
@@ -78,26 +89,40 @@ func (b *builder) withStandIns(stmt parse.Statement) (text []byte, database stri
 	return ed.compile(a.b.statementSpan()).Append(nil, src, nil), database
 }
 
-// replaceAbsentFunctions gives a stand-in to each function whose database is missing on a shard
-// that the statement writes. The stand-in has types close to those of its parameters and result.
-func (a *analysis) replaceAbsentFunctions(ed *editor) {
-	a.b.walk(a.Root.Node, func(n parse.Node) bool {
+// withoutAbsentFunctions gives a stand-in to each function of a write whose database is missing on
+// one of its shards. The stand-in has types close to those of the parameters and the result. It
+// returns the new text and the database of a written table, or nil if there is no such function.
+func (b *builder) withoutAbsentFunctions(stmt parse.Statement) (text []byte, database string) {
+	if classOf(stmt) != plan.Write || !b.mayCallFunction(stmt) {
+		return nil, ""
+	}
+	a, err := b.analyze(stmt)
+	if err != nil {
+		return nil, ""
+	}
+	ed := &editor{b: b}
+	b.walk(stmt, func(n parse.Node) bool {
 		db, def := a.functionOf(a.Unit, n)
-		if def == nil || !a.writesShardWithout(db) {
+		if def == nil || !a.mayRunWithout(db) {
 			return true
 		}
 		call := n.(*parse.FuncCall)
 		if len(call.Args) != len(def.Params) { // the execution reports it
 			return true
 		}
-		text, end := "IF(TRUE", call.Start
+		before, end := "IF(TRUE", call.Start
 		for i, argument := range call.Args {
-			ed.replace(parse.Span{Start: end, End: argument.Range().Start}, text+" AND ISNULL(CAST(")
-			text, end = " AS "+castTarget(&def.Params[i].Type)+"))", argument.Range().End
+			ed.replace(parse.Span{Start: end, End: argument.Range().Start}, before+" AND ISNULL(CAST(")
+			before, end = " AS "+castTarget(&def.Params[i].Type)+"))", argument.Range().End
 		}
-		ed.replace(parse.Span{Start: end, End: call.End}, text+", CAST(NULL AS "+castTarget(&def.Returns)+"), NULL)")
+		ed.replace(parse.Span{Start: end, End: call.End}, before+", CAST(NULL AS "+castTarget(&def.Returns)+"), NULL)")
 		return true
 	})
+	if len(ed.edits) == 0 {
+		return nil, ""
+	}
+	written := constraint.WritesOf(a.Statement)[0].Table
+	return ed.compile(b.statementSpan()).Append(nil, b.src, nil), written.Database.Name
 }
 
 // standIn returns a derived table with the visible columns of s, and types close to theirs.

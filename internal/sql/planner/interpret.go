@@ -110,7 +110,7 @@ func (b *builder) interpretAbsentFunctions(stmt parse.Statement) (*plan.Plan, er
 	}
 	var absent *catalog.Routine
 	a.Walk(a.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
-		if db, def := a.functionOf(u, n); def != nil && a.writesShardWithout(db) {
+		if db, def := a.functionOf(u, n); def != nil && a.mayRunWithout(db) {
 			absent = def
 		}
 		return absent == nil && n != source
@@ -118,15 +118,24 @@ func (b *builder) interpretAbsentFunctions(stmt parse.Statement) (*plan.Plan, er
 	if absent == nil {
 		return nil, nil
 	}
-	return a.interpreted(stmt, "not every shard that it writes has function "+absent.Name)
+	// The gateway is taking the write apart already, and needs a shard to run this text.
+	if b.env.SkipsGatewayTriggers {
+		return nil, refuseInterpreted("this call of a function whose database is on another shard, together")
+	}
+	return a.interpreted(stmt, "not all of its shards have function "+absent.Name)
 }
 
-// writesShardWithout reports whether the statement may write on a shard that lacks db.
-func (a *analysis) writesShardWithout(db *vschema.Database) bool {
+// mayRunWithout reports whether the statement is a write that may go to a shard which lacks db.
+func (a *analysis) mayRunWithout(db *vschema.Database) bool {
+	isBeside := func(t *vschema.Table) bool {
+		return t.Placement() == vschema.Unsharded && vschema.ShareShard(db, db.Home, t.Database, t.KeyspaceID())
+	}
+	// Otherwise any shard of a written table's database may be asked to check the statement.
+	if all(a.Sources, func(s *semantics.Source) bool { return !s.Stored() || isBeside(s.Table) }) {
+		return false
+	}
 	return slices.ContainsFunc(constraint.WritesOf(a.Statement), func(w constraint.Write) bool {
-		t := w.Table
-		isBeside := t.Placement() == vschema.Unsharded && vschema.ShareShard(db, db.Home, t.Database, t.KeyspaceID())
-		return !isBeside && !isWherever(db, t.Database)
+		return !isWherever(db, w.Table.Database)
 	})
 }
 

@@ -400,6 +400,8 @@ func (s scope) insertion(target int) string {
 			switch {
 			case c.name == "id":
 				return s.oneOf(s.key(), fmt.Sprint(9+s.IntN(30)))
+			// With a BEFORE trigger, even a lenient MariaDB rejects DEFAULT for a required column.
+			case s.IsMariaDB && slices.Contains(t.required, c.name):
 			case c.dataType == nil, s.chance(5):
 				return "DEFAULT"
 			}

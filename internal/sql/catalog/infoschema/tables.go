@@ -191,7 +191,9 @@ func withoutRollupWrappers(definition string) string {
 			continue
 		}
 		rest := call[1:]
-		arguments := rest.Group().Items()
+		contents := rest.Group()
+		contents.Accept("DISTINCT") // the wrapper repeats that of its aggregate
+		arguments := contents.Items()
 		if len(arguments) == 0 || arguments[0].Empty() {
 			continue
 		}
