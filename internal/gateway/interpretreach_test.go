@@ -69,14 +69,14 @@ func (b *fixture) functionsOfCompactDatabase(t *testing.T) {
 			"SET sql_safe_updates = 1", "1235 UPDATE rated SET n = tools.twice(n) WHERE id = 1")
 	}
 	// The gateway runs the stored code that calls such a function.
-	expectAll(t, connect(t, b.addr, "code"), "CREATE TABLE priced (id int PRIMARY KEY, n int) SHARD BY (id)",
-		"CREATE TRIGGER prices BEFORE INSERT ON priced FOR EACH ROW SET NEW.n = tools.rate_of(NEW.id)",
-		"INSERT INTO priced VALUES (1, 0)", "INSERT INTO priced VALUES (4, 0)", "SELECT SUM(n) FROM priced => 50",
-		"CREATE PROCEDURE reprice(i int) UPDATE priced SET n = tools.twice(n) WHERE id = i",
-		"CALL reprice(1)", "CALL reprice(4)", "SELECT SUM(n) FROM priced => 100",
-		"1235 CREATE VIEW doubled AS SELECT tools.twice(id) AS n FROM priced",
-		"CREATE TABLE unpriced (id int PRIMARY KEY)", "INSERT INTO unpriced VALUES (2), (3), (8)",
-		"DELETE FROM unpriced WHERE id IN (SELECT tools.twice(id) FROM priced)", "SELECT SUM(id) FROM unpriced => 3")
+	expectAll(t, connect(t, b.addr, "code"), "CREATE TABLE rented (id int PRIMARY KEY, n int) SHARD BY (id)",
+		"CREATE TRIGGER prices BEFORE INSERT ON rented FOR EACH ROW SET NEW.n = tools.rate_of(NEW.id)",
+		"INSERT INTO rented VALUES (1, 0)", "INSERT INTO rented VALUES (4, 0)", "SELECT SUM(n) FROM rented => 50",
+		"CREATE PROCEDURE reprice(i int) UPDATE rented SET n = tools.twice(n) WHERE id = i",
+		"CALL reprice(1)", "CALL reprice(4)", "SELECT SUM(n) FROM rented => 100",
+		"1235 CREATE VIEW doubled AS SELECT tools.twice(id) AS n FROM rented",
+		"CREATE TABLE loaned (id int PRIMARY KEY)", "INSERT INTO loaned VALUES (2), (3), (8)",
+		"DELETE FROM loaned WHERE id IN (SELECT tools.twice(id) FROM rented)", "SELECT SUM(id) FROM loaned => 3")
 }
 
 // sequenceOfOtherDatabase uses a sequence from a database with another home. The copy of the
