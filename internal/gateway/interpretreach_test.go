@@ -68,6 +68,10 @@ func (b *fixture) functionsOfCompactDatabase(t *testing.T) {
 			"EXECUTE s USING @k", sum+"40",
 			"SET sql_safe_updates = 1", "1235 UPDATE rated SET n = tools.twice(n) WHERE id = 1")
 	}
+	// The server of a compact database lacks the function, and the handler would hide that.
+	expectAll(t, connect(t, b.addr, "apart"), "CREATE TRIGGER hides BEFORE INSERT ON rated FOR EACH ROW BEGIN "+
+		"DECLARE tools int; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; SET NEW.n = tools.twice(1); END",
+		"1235 INSERT INTO rated VALUES (20, 0)")
 	// The gateway runs the stored code that calls such a function.
 	expectAll(t, connect(t, b.addr, "code"), "CREATE TABLE rented (id int PRIMARY KEY, n int) SHARD BY (id)",
 		"CREATE TRIGGER prices BEFORE INSERT ON rented FOR EACH ROW SET NEW.n = tools.rate_of(NEW.id)",

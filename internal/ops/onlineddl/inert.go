@@ -129,7 +129,7 @@ func (j *job) planReturn(ctx context.Context, w *run.Work) ([]shadow.NewTriggers
 	return j.readTriggers(ctx, s, d, tables, false)
 }
 
-// requestedTables is the tableChooser of a spec with inert_tables.
+// requestedTables is the tableChooser of a spec with spread.
 func (j *job) requestedTables(*run.Work, constraint.Schema) ([]string, error) {
 	return j.spec.GetInertTables(), nil
 }
@@ -155,8 +155,12 @@ func (j *job) planInert(ctx context.Context, w *run.Work, choose tableChooser) (
 		if err == nil {
 			tables, err = choose(w, s)
 		}
-		if err != nil || len(tables) == 0 {
+		if err != nil {
 			return s, nil, err
+		}
+		// The step before may have spread the database.
+		if tables = slices.Concat(tables, s.NeedingInert(database)); len(tables) == 0 {
+			return s, nil, nil
 		}
 		if tables, err = placement.PlanInert(s, database, tables); err != nil {
 			return s, nil, run.Permanent(err)

@@ -141,11 +141,7 @@ func (j *job) operation(w *workflowv1.Workflow, name string) (run.Operation, err
 	case name == run.FirstOperation && len(j.spec.GetInertEvents()) > 0:
 		return run.Operation{Steps: []run.Step{j.eventsStep()}}, nil
 	case name == run.FirstOperation && j.spec.GetSpread():
-		steps := []run.Step{j.spreadStep()}
-		if len(j.spec.GetInertTables()) > 0 {
-			steps = append(steps, j.inertStep(j.requestedTables))
-		}
-		return run.Operation{Steps: steps}, nil
+		return run.Operation{Steps: []run.Step{j.spreadStep(), j.inertStep(j.requestedTables)}}, nil
 	case name == run.FirstOperation && j.spec.GetPlain():
 		steps := slices.Concat(j.createSteps(), j.cutoverSteps(true), []run.Step{j.removeStep(true)})
 		return run.Operation{Steps: withServerErrors(steps), CancelHint: "wait for the cutover to finish"}, nil

@@ -138,6 +138,23 @@ func (s Schema) WithRemedies(after Schema, database string) (_ Schema, first *Fa
 	return after, first
 }
 
+// NeedingInert returns the tables of a database with a trigger that only gateways could fire, but
+// that is not inert. Gateways refuse the writes that would fire it. Spreading a database does that
+// to a trigger which uses another database.
+func (s Schema) NeedingInert(database string) (tables []string) {
+	for _, f := range s.Faults(database) {
+		t := f.NeedsInert
+		if f.Deferred || t == nil || t.Database.Name != database {
+			continue
+		}
+		// If the shards differ, it is not known which trigger the gateways should fire.
+		if s.def(t).Drift == nil && !slices.Contains(tables, t.Name) {
+			tables = append(tables, t.Name)
+		}
+	}
+	return tables
+}
+
 // InertTables returns the tables of a database whose triggers gateways fire.
 func (s Schema) InertTables(database string) (tables []string) {
 	for _, def := range s.Catalog.Database(database).Tables() {

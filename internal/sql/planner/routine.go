@@ -164,7 +164,7 @@ func (b *builder) checkForeignCode(p *plan.Plan, stmt parse.Statement) error {
 	}
 	foreign := b.env.Props().ForeignOf(b.describe(p, stmt))
 	isMisplaced := func(r props.RoutineOf) bool {
-		lacksRows := b.needsOtherShards(r.Database, r.Def) || b.isPinnedElsewhere(p, r)
+		lacksRows := b.needsOtherShards(r.Database, r.Def) || b.isPinnedElsewhere(p, r) || b.isMissing(r)
 		return lacksRows && (!onlyExplains || b.schema().Routine(b.database(r.Database), r.Def).Writes)
 	}
 	// The code can be older than the table, so that checkCodeBeside has not seen its placement.
@@ -195,6 +195,16 @@ func (b *builder) isOutOfReach(use props.TableUse) bool {
 		return true
 	}
 	return areApart(from.Shards, from.Home, t.KeyspaceID())
+}
+
+// isMissing reports whether the code of a compact database calls a routine of one on another shard.
+// The server would raise an error that a handler could hide.
+func (b *builder) isMissing(use props.RoutineOf) bool {
+	from, db := b.database(use.From), b.database(use.Database)
+	if from == nil || db == nil {
+		return false
+	}
+	return !from.Sharded && !db.Sharded && areApart(from.Shards, from.Home, db.Home)
 }
 
 // isPinnedElsewhere reports whether p may call a routine of another database on a shard that has

@@ -37,6 +37,7 @@ func TestInertTriggers(t *testing.T) {
 			f.run("SHARD BY", (*fixture).auditedMove)
 			f.run("second trigger", (*fixture).secondTrigger)
 			f.run("forged definer", (*fixture).forgedDefiner)
+			f.run("spreading", (*fixture).spreadsAudited)
 			f.run("return", (*fixture).returnsTriggers)
 			f.run("return beside another move", (*fixture).returnsLater)
 			f.run("return during a firing", (*fixture).returnsDuringFiring)
@@ -73,6 +74,26 @@ func (f *fixture) wantInert(table string, inert int64) {
 	f.t.Helper()
 	if n := f.onShards(inertTriggers + "'" + table + "'"); n != [2]int64{inert, inert} {
 		f.t.Errorf("the shards have %v inert triggers of %s, want %d each", n, table, inert)
+	}
+}
+
+// spreadsAudited gives a database its first sharded table. The trigger of another table uses a
+// compact database, which only gateways can reach from then on.
+func (f *fixture) spreadsAudited() {
+	for database, statement := range map[string]string{
+		"created": "CREATE TABLE created.other (id int PRIMARY KEY) SHARD BY (id)",
+		"altered": "ALTER TABLE altered.plain SHARD BY (id)",
+	} {
+		trail := database + "_trail"
+		f.exec("CREATE DATABASE "+database, "CREATE TABLE "+database+".t (id int PRIMARY KEY)",
+			"CREATE TABLE "+database+".plain (id int PRIMARY KEY)",
+			fmt.Sprintf("CREATE TRIGGER %[1]s.g AFTER INSERT ON %[1]s.t FOR EACH ROW "+
+				"INSERT INTO %[2]s.log VALUES (%[2]s.twice(NEW.id))", database, trail),
+			"CREATE DATABASE "+trail, "CREATE TABLE "+trail+".log (id int PRIMARY KEY)",
+			"CREATE FUNCTION "+trail+".twice(n int) RETURNS int DETERMINISTIC RETURN 2 * n",
+			statement, "INSERT INTO "+database+".t VALUES (1), (4)")
+		f.wantNumber("SELECT SUM(id) FROM "+trail+".log", 10)
+		f.exec("DROP DATABASE "+database, "DROP DATABASE "+trail)
 	}
 }
 
