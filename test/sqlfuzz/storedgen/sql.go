@@ -380,7 +380,13 @@ func (s scope) insertion(target int) string {
 		// With a BEFORE trigger, MariaDB fills such a column in all rows but the first.
 		isRequiredTime := c.sql == "TIMESTAMP" && slices.Contains(t.required, c.name)
 		dependsOnRow := s.IsMariaDB && hasQuery && isRequiredTime
-		return !identifiesRow && !dependsOnRow && s.chance(20)
+		isOmitted := !identifiesRow && !dependsOnRow && s.chance(20)
+		// A trigger for UPDATE makes MariaDB report a missing value after the other errors of a
+		// row. The INSERT fires no trigger, and such a statement may report any of its errors.
+		onlyReordersErrors := s.IsMariaDB && slices.Contains(s.triggered, "UPDATE "+t.name) &&
+			!slices.Contains(s.triggered, "INSERT "+t.name)
+		addsError := onlyReordersErrors && slices.Contains(t.required, c.name)
+		return isOmitted && !addsError
 	})
 	into := "INTO " + t.name + " (" + names(columns) + ") "
 	if hasQuery {
