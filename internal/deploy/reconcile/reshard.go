@@ -348,9 +348,8 @@ func (k *keyspace) mayOperate(r *reconcilev1.Reshard, w *workflowv1.Workflow) bo
 		if e.GetEnd() == workflowv1.End_END_DONE || e.GetEndedAt().AsTime().Before(r.GetApprovedAt().AsTime()) {
 			break
 		}
-		// That refusal costs nothing, and ends without an operator when the entry expires.
-		if errcode.Has(apierr.From(e), errcode.DroppedUnavailable) {
-			if k.elapsed(e.GetEndedAt(), trashRetryDelay) {
+		if delay, isPassing := passingRefusal(apierr.From(e)); isPassing {
+			if k.elapsed(e.GetEndedAt(), delay) {
 				break
 			}
 			k.note(waiting, k.name, "%q will be repeated: %s", e.GetName(), e.GetError()).Workflow = w.Id
@@ -369,6 +368,19 @@ func (k *keyspace) mayOperate(r *reconcilev1.Reshard, w *workflowv1.Workflow) bo
 		return !k.isBlocked("the reshard", slices.Concat(r.GetSources(), r.GetTargets()))
 	}
 	return false
+}
+
+// passingRefusal reports whether an operation has failed before it stopped any writes, for a reason
+// that ends without an operator. It also returns the pause before the next attempt.
+func passingRefusal(err error) (delay time.Duration, isPassing bool) {
+	switch {
+	case errcode.Has(err, errcode.DroppedUnavailable): // the entry of the trash expires
+		return trashRetryDelay, true
+	// The other workflow may be DDL, which can wait for minutes behind an idle transaction.
+	case errcode.Has(err, errcode.WorkflowConflict):
+		return operationRetryDelay, true
+	}
+	return 0, false
 }
 
 // openMigrations returns the migrations that a cutover must wait for or complete.
