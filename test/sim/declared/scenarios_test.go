@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/deploy/reconcile"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
@@ -228,6 +229,16 @@ func TestFailingCutoverNeedsAnOperator(t *testing.T) {
 	w.staysIdle("has failed 3 times")
 	w.failCutovers = false
 	w.approve()
+	w.settle()
+}
+
+func TestCutoverOutlastsBlockedDDL(t *testing.T) {
+	w := start(t, 0, file("shards: 1"))
+	w.failCutovers = true
+	w.cutoverError = errcode.New(errcode.WorkflowConflict, "keyspace shop", "a workflow is running DDL")
+	w.apply(file("shards: 2"))
+	w.until("five attempts", func() bool { return w.count("switch the traffic") >= 5 })
+	w.failCutovers = false
 	w.settle()
 }
 

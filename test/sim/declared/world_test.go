@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reconcilev1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
@@ -58,6 +59,8 @@ type world struct {
 	distort func(*reconcile.Cluster)
 	// flaky makes calls and cutovers fail at random, and failCutovers every cutover.
 	flaky, failCutovers bool
+	// cutoverError, which may be nil, is the cause that a failed cutover records.
+	cutoverError error
 	// holdsCutovers keeps cutovers before their point of no return, as a long verification does.
 	holdsCutovers bool
 	// lastFault is when a process last crashed. The reconciler cannot foresee that.
@@ -492,9 +495,13 @@ func (w *world) operate(id, name string, effect proto.Message) error {
 		}
 		wf.State = workflowv1.State_STATE_IDLE.Enum()
 		if fails {
-			wf.History = append(wf.History, &workflowv1.Ended{
+			ended := &workflowv1.Ended{
 				Name: &name, End: workflowv1.End_END_FAILED.Enum(), EndedAt: timestamppb.New(w.now),
-			})
+			}
+			if err := w.cutoverError; err != nil {
+				ended.Error, ended.ErrorDetail = new(err.Error()), apierr.Detail(err)
+			}
+			wf.History = append(wf.History, ended)
 			return
 		}
 		w.truth.AssumeCalled(effect, w.now)
