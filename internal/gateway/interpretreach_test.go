@@ -83,6 +83,35 @@ func (b *fixture) functionsOfCompactDatabase(t *testing.T) {
 		"DELETE FROM loaned WHERE id IN (SELECT tools.twice(id) FROM rented)", "SELECT SUM(id) FROM loaned => 3")
 }
 
+// codeOfOtherKeyspace checks that no handler hides the error of a server which lacks a database.
+func (b *fixture) codeOfOtherKeyspace(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	const (
+		handler = " BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET @n = -1; "
+		trigger = "CREATE TRIGGER copies BEFORE INSERT ON copied FOR EACH ROW" + handler +
+			"SET NEW.n = remote.five(); END"
+		procedure = "CREATE PROCEDURE counts_remote()" + handler + "SELECT COUNT(*) INTO @n FROM remote.listed; END"
+	)
+	// Only the second server has this database, and only the first has keyspace main.
+	b.addDatabase(t, "local", "code", 0x90, `{"sharded": false}`)
+	local := connect(t, b.addr, "local")
+	// This code is older than the database that it names, so its definition cannot be refused.
+	expectAll(t, local, "CREATE TABLE copied (id int PRIMARY KEY, n int)", trigger, procedure,
+		"CALL counts_remote()", "SELECT @n => -1", "INSERT INTO copied VALUES (1, 0)")
+	b.addDatabase(t, "remote", "main", 0x10, `{"sharded": false}`)
+	expectAll(t, connect(t, b.addr, "remote"), "CREATE TABLE listed (id int PRIMARY KEY)",
+		"INSERT INTO listed VALUES (1), (2)", "CREATE FUNCTION five() RETURNS int DETERMINISTIC RETURN 5")
+
+	expectAll(t, local, "CALL counts_remote()", "SELECT @n => 2", "1235 INSERT INTO copied VALUES (2, 0)",
+		"DROP TRIGGER copies", "1235 "+trigger, "INSERT INTO copied VALUES (2, remote.five())",
+		"CREATE PROCEDURE counts_any(name text)"+handler+"SET @q = CONCAT('SELECT COUNT(*) INTO @n FROM ', name); "+
+			"PREPARE s FROM @q; EXECUTE s; END",
+		"SET @n = 0", "CALL counts_any('remote.listed')", "SELECT @n => 2")
+	// In a spread database, the gateway fires the trigger.
+	expectAll(t, connect(t, b.addr, "code"), "CREATE TABLE copied (id int PRIMARY KEY, n int) SHARD BY (id)", trigger,
+		"INSERT INTO copied VALUES (1, 0), (4, 0)", "SELECT SUM(n) FROM copied => 10")
+}
+
 // sequenceOfOtherDatabase uses a sequence from a database with another home. The copy of the
 // sequence there would start at 1 again, so each use must continue the count or be refused.
 func (b *fixture) sequenceOfOtherDatabase(t *testing.T) {

@@ -33,6 +33,8 @@ func (r *Runner) DynamicSQLReason(p *plan.Plan) string {
 		return ""
 	case r.dynamicSQLMayLeaveShard(snap, own):
 		return "its dynamic SQL may use a sharded database"
+	case p.HasHandlers && r.dynamicSQLMayMissDatabase(snap, own):
+		return "its handlers could hide that a server lacks a database which its dynamic SQL uses"
 	case p.Effects.MayAddColumn && r.dynamicSQLMayAlter(snap, own):
 		// Only the finished text shows a default such as UUID(), which checkReplicable refuses.
 		return "its dynamic SQL may add a column"
@@ -67,6 +69,19 @@ func (r *Runner) dynamicSQLMayLeaveShard(snap *discovery.Snapshot, own *vschema.
 		return mayDefine || slices.ContainsFunc(targets, mayUse) || slices.ContainsFunc(others, mayCall)
 	}
 	return mayLeave(r.meta.Grants()) || slices.ContainsFunc(r.grantsOfDefiners(snap, own.Name), mayLeave)
+}
+
+// dynamicSQLMayMissDatabase reports whether dynamic SQL in own can have privileges on a database
+// that the home of own lacks.
+func (r *Runner) dynamicSQLMayMissDatabase(snap *discovery.Snapshot, own *vschema.Database) bool {
+	missing := slices.DeleteFunc(snap.VSchema.Databases(), func(db *vschema.Database) bool {
+		isOnEveryShard := db.Sharded && db.Keyspace == own.Keyspace
+		return db == own || isOnEveryShard || vschema.ShareShard(own, own.Home, db, db.Home)
+	})
+	mayUse := func(grants grant.Set) bool {
+		return slices.ContainsFunc(missing, func(db *vschema.Database) bool { return grants.Anywhere(db.Name) != 0 })
+	}
+	return mayUse(r.meta.Grants()) || slices.ContainsFunc(r.grantsOfDefiners(snap, own.Name), mayUse)
 }
 
 // dynamicSQLMayAlter reports whether dynamic SQL in own can have the privilege to alter a table on

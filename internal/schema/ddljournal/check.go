@@ -107,7 +107,8 @@ func (d *decision) databasesWithAffectedEvents() (names []string) {
 	// In any other database, only other code can lead an event out of it. RENAME can put a view, or
 	// a table with triggers, under a name that the event uses.
 	changesCode := x.ddl.Stored != nil || MayRename(x.Tree)
-	if changesCode && !slices.Contains(names, x.database) && constraint.IsBesideSpread(after, d.db) {
+	hasDistantRows := constraint.IsBesideSpread(after, d.db) || constraint.HasOtherKeyspace(after, d.db)
+	if changesCode && hasDistantRows && !slices.Contains(names, x.database) {
 		names = append(names, x.database)
 	}
 	return names

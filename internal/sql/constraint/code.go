@@ -588,9 +588,11 @@ func (x *code) write(w Write) {
 // arguments of a function.
 func (x *code) call(database string, r *catalog.Routine, args []parse.Expr, u *semantics.Unit) {
 	if !x.isOwnDatabase(database) {
-		// Only a spread database is on every shard. One that does not exist yet may be compact.
+		// Only a spread database of this keyspace is on every shard. One that does not exist yet
+		// may be compact.
 		other := x.VSchema.Database(database)
-		isEverywhere := semantics.IsSystemSchema(database) || other != nil && other.Sharded
+		isSpreadHere := other != nil && other.Sharded && other.Keyspace == x.database.Keyspace
+		isEverywhere := semantics.IsSystemSchema(database) || isSpreadHere
 		if x.database.Sharded && !isEverywhere {
 			x.fail(x.elsewhere("its call of a routine of database " + database))
 		}

@@ -199,9 +199,6 @@ func (b *builder) checkCodeBeside(x *parse.DDLStmt, database *vschema.Database) 
 		if other == nil || !isQualifier || isTable[token.Name] {
 			continue
 		}
-		if other.Keyspace != database.Keyspace { // the server reports a database that it lacks
-			continue
-		}
 		name := semantics.DeclaredName(b.env.Catalog, other, tokens[i+2].Name)
 		// A refusal would show that the table exists, and where. The server denies its use anyway.
 		if b.env.Privileges != nil && b.env.Privileges(other.Name, name)&grant.DatabaseLevel == 0 {

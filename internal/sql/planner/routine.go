@@ -169,6 +169,8 @@ func (b *builder) checkForeignCode(p *plan.Plan, stmt parse.Statement) error {
 	}
 	// The code can be older than the table, so that checkCodeBeside has not seen its placement.
 	lacksRows := !onlyExplains && slices.ContainsFunc(foreign.Tables, b.isOutOfReach)
+	// The server would raise an error for a database that it lacks, and a handler could hide that.
+	lacksRows = lacksRows || !onlyExplains && foreign.LeavesKeyspace
 	if !foreign.WritesInert && !lacksRows && !slices.ContainsFunc(foreign.Routines, isMisplaced) {
 		return nil
 	}

@@ -25,6 +25,8 @@ type Foreign struct {
 	Tables []TableUse
 	// WritesInert is true if they may write a table whose triggers gateways fire.
 	WritesInert bool
+	// LeavesKeyspace is true if they name a database of another keyspace, which their server lacks.
+	LeavesKeyspace bool
 }
 
 // TableUse is a table that a server reaches from the code of the database From.
@@ -102,6 +104,10 @@ func (f *finder) addQualified(own *catalog.Database, code parse.Cursor, write bo
 		other := f.env.databaseBeside(own, qualifier)
 		if other == nil {
 			f.noteElsewhere(qualifier, "")
+			// The planner places the names in the client's own statement.
+			if isInCode := f.depth+f.views > 0; isInCode && f.env.isInOtherKeyspace(own, qualifier) {
+				f.foreign.LeavesKeyspace = true
+			}
 			continue
 		}
 		f.noteElsewhere(other.Name, "")
@@ -132,6 +138,16 @@ func (e Env) databaseBeside(own *catalog.Database, name string) *catalog.Databas
 		}
 	}
 	return nil
+}
+
+// isInOtherKeyspace reports whether the cluster has a database with the name, outside the keyspace
+// of own.
+func (e Env) isInOtherKeyspace(own *catalog.Database, name string) bool {
+	keyspace := e.KeyspaceOf(name)
+	if keyspace == "" && own.FoldNames {
+		keyspace = e.KeyspaceOf(strings.ToLower(name))
+	}
+	return keyspace != "" && keyspace != e.KeyspaceOf(own.Name)
 }
 
 // isCalled reports whether the servers know db, which may be nil, by the name.

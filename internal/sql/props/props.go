@@ -67,6 +67,8 @@ type Properties struct {
 	CallsWriter bool
 	// Elsewhere has what the statement's views and stored code may use in other databases.
 	Elsewhere map[CodeName]bool
+	// HasHandlers is true if the stored code that the statement reaches declares a handler.
+	HasHandlers bool
 	// Volatility describes the values that a write stores through triggers and column defaults.
 	Volatility Volatility
 	// ReadsServerFilled is true if the statement may read a column with an expression as its
@@ -140,6 +142,7 @@ func (e Env) Derive(s Statement) Properties {
 		Effects:     effects,
 		GatewayOnly: code.gatewayOnly,
 		Elsewhere:   code.elsewhere,
+		HasHandlers: code.hasHandlers,
 		ReplicaSafe: e.replicaSafe(s, uses, effects),
 		SameServer:  sameServer(s, uses, code),
 	}
