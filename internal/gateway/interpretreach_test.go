@@ -97,16 +97,27 @@ func (b *fixture) codeOfOtherKeyspace(t *testing.T) {
 	local := connect(t, b.addr, "local")
 	// This code is older than the database that it names, so its definition cannot be refused.
 	expectAll(t, local, "CREATE TABLE copied (id int PRIMARY KEY, n int)", trigger, procedure,
+		"CREATE PROCEDURE drops_remote()"+handler+"DROP TABLE IF EXISTS remote.dropped; END",
+		"CREATE FUNCTION reads_view() RETURNS int READS SQL DATA"+handler+
+			"SET @n = (SELECT n FROM far.v); RETURN @n; END",
 		"CALL counts_remote()", "SELECT @n => -1", "INSERT INTO copied VALUES (1, 0)")
 	b.addDatabase(t, "remote", "main", 0x10, `{"sharded": false}`)
 	expectAll(t, connect(t, b.addr, "remote"), "CREATE TABLE listed (id int PRIMARY KEY)",
-		"INSERT INTO listed VALUES (1), (2)", "CREATE FUNCTION five() RETURNS int DETERMINISTIC RETURN 5")
+		"CREATE TABLE dropped (id int PRIMARY KEY)", "INSERT INTO listed VALUES (1), (2)",
+		"CREATE FUNCTION five() RETURNS int DETERMINISTIC RETURN 5")
+	b.addDatabase(t, "far", "code", 0x10, `{"sharded": false}`)
+	expectAll(t, connect(t, b.addr, "far"), "CREATE VIEW v AS SELECT 5 AS n")
+	expectAll(t, local, "1235 SELECT reads_view()", "CALL drops_remote()", "1146 SELECT * FROM remote.dropped")
+	b.file = "3\t0\n"
+	expectAll(t, b.dialWithLocalFile(t, b.addr, "local"), "1235 "+loadSQL("copied", ""))
 
 	expectAll(t, local, "CALL counts_remote()", "SELECT @n => 2", "1235 INSERT INTO copied VALUES (2, 0)",
 		"DROP TRIGGER copies", "1235 "+trigger, "INSERT INTO copied VALUES (2, remote.five())",
 		"CREATE PROCEDURE counts_any(name text)"+handler+"SET @q = CONCAT('SELECT COUNT(*) INTO @n FROM ', name); "+
 			"PREPARE s FROM @q; EXECUTE s; END",
-		"SET @n = 0", "CALL counts_any('remote.listed')", "SELECT @n => 2")
+		"SET @n = 0", "CALL counts_any('remote.listed')", "SELECT @n => 2",
+		"CREATE PROCEDURE calls(name text) BEGIN SET @q = CONCAT('CALL ', name); PREPARE s FROM @q; EXECUTE s; END",
+		"SET @n = 0", "CALL calls('counts_remote')", "SELECT @n => 2")
 	// In a spread database, the gateway fires the trigger.
 	expectAll(t, connect(t, b.addr, "code"), "CREATE TABLE copied (id int PRIMARY KEY, n int) SHARD BY (id)", trigger,
 		"INSERT INTO copied VALUES (1, 0), (4, 0)", "SELECT SUM(n) FROM copied => 10")

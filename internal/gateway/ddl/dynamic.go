@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -33,8 +34,8 @@ func (r *Runner) DynamicSQLReason(p *plan.Plan) string {
 		return ""
 	case r.dynamicSQLMayLeaveShard(snap, own):
 		return "its dynamic SQL may use a sharded database"
-	case p.HasHandlers && r.dynamicSQLMayMissDatabase(snap, own):
-		return "its handlers could hide that a server lacks a database which its dynamic SQL uses"
+	case r.dynamicSQLMayMissDatabase(snap, own, p.HasHandlers):
+		return "a handler could hide that a server lacks a database which its dynamic SQL uses"
 	case p.Effects.MayAddColumn && r.dynamicSQLMayAlter(snap, own):
 		// Only the finished text shows a default such as UUID(), which checkReplicable refuses.
 		return "its dynamic SQL may add a column"
@@ -72,16 +73,29 @@ func (r *Runner) dynamicSQLMayLeaveShard(snap *discovery.Snapshot, own *vschema.
 }
 
 // dynamicSQLMayMissDatabase reports whether dynamic SQL in own can have privileges on a database
-// that the home of own lacks.
-func (r *Runner) dynamicSQLMayMissDatabase(snap *discovery.Snapshot, own *vschema.Database) bool {
-	missing := slices.DeleteFunc(snap.VSchema.Databases(), func(db *vschema.Database) bool {
+// that the home of own lacks, while a handler could hide the server's error. hasHandlers is true if
+// the code that contains the dynamic SQL has one.
+func (r *Runner) dynamicSQLMayMissDatabase(snap *discovery.Snapshot, own *vschema.Database, hasHandlers bool) bool {
+	accounts := append(r.grantsOfDefiners(snap, own.Name), r.meta.Grants())
+	var reachable []*vschema.Database
+	missesDatabase := false
+	for _, db := range snap.VSchema.Databases() {
+		mayUse := func(grants grant.Set) bool { return grants.Anywhere(db.Name) != 0 }
 		isOnEveryShard := db.Sharded && db.Keyspace == own.Keyspace
-		return db == own || isOnEveryShard || vschema.ShareShard(own, own.Home, db, db.Home)
-	})
-	mayUse := func(grants grant.Set) bool {
-		return slices.ContainsFunc(missing, func(db *vschema.Database) bool { return grants.Anywhere(db.Name) != 0 })
+		switch {
+		case db != own && !slices.ContainsFunc(accounts, mayUse):
+		case isOnEveryShard || vschema.ShareShard(own, own.Home, db, db.Home):
+			reachable = append(reachable, db)
+		default:
+			missesDatabase = true
+		}
 	}
-	return mayUse(r.meta.Grants()) || slices.ContainsFunc(r.grantsOfDefiners(snap, own.Name), mayUse)
+	// Dynamic SQL can call any routine and fire any trigger, whose own handler then applies.
+	mayHaveHandlers := func(db *vschema.Database) bool {
+		known := snap.Catalog.Database(db.Name)
+		return known == nil || props.HasHandlers(known, r.back.Mode)
+	}
+	return missesDatabase && (hasHandlers || slices.ContainsFunc(reachable, mayHaveHandlers))
 }
 
 // dynamicSQLMayAlter reports whether dynamic SQL in own can have the privilege to alter a table on

@@ -146,12 +146,13 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 }
 
 // loadReachesOtherDatabase reports whether a load into db uses another database, through its SET
-// clause, a view or stored code, in a keyspace that has a spread database. The server could then
-// skip the triggers that gateways fire, or read one shard. Only the plan of an INSERT checks that.
+// clause, a view or stored code, in a cluster whose rows are not all on one server. That server
+// could then skip the triggers that gateways fire, read one shard, or lack the database. Only the
+// plan of an INSERT checks that.
 func loadReachesOtherDatabase(s *Session, st *parse.LoadDataStmt, sql []byte, db *discovery.Database) (bool, error) {
 	snap := s.stmt.snap
-	isSpread := func(other *vschema.Database) bool { return other.Sharded && other.Keyspace == db.Keyspace.Name }
-	if s.shared.Schemas == nil || !slices.ContainsFunc(snap.VSchema.Databases(), isSpread) {
+	isDistant := func(other *vschema.Database) bool { return other.Sharded || other.Keyspace != db.Keyspace.Name }
+	if s.shared.Schemas == nil || !slices.ContainsFunc(snap.VSchema.Databases(), isDistant) {
 		return false, nil
 	}
 	if err := s.meta.LoadDatabase(db.Name, true); err != nil {
@@ -161,6 +162,11 @@ func loadReachesOtherDatabase(s *Session, st *parse.LoadDataStmt, sql []byte, db
 	p := &plan.Plan{Databases: []string{db.Name}, Properties: env.Props().Derive(props.Statement{
 		Src: sql, Tree: st, Class: plan.Write, Tables: []string{db.Name + "." + st.Table.Name.Name}, Database: db.Name,
 	})}
+	for name := range p.Elsewhere { // addIndirect sees only this keyspace
+		if ks := snap.KeyspaceOf(name.Database); ks != nil && ks.Name != db.Keyspace.Name {
+			return true, nil
+		}
+	}
 	var d dependencies
 	d.addDatabase(db.Name, env)
 	for _, n := range planner.NeedsOf(st, env) {

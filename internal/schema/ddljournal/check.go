@@ -107,8 +107,7 @@ func (d *decision) databasesWithAffectedEvents() (names []string) {
 	// In any other database, only other code can lead an event out of it. RENAME can put a view, or
 	// a table with triggers, under a name that the event uses.
 	changesCode := x.ddl.Stored != nil || MayRename(x.Tree)
-	hasDistantRows := constraint.IsBesideSpread(after, d.db) || constraint.HasOtherKeyspace(after, d.db)
-	if changesCode && hasDistantRows && !slices.Contains(names, x.database) {
+	if changesCode && !slices.Contains(names, x.database) && constraint.HasDistantNeighbor(after, d.db) {
 		names = append(names, x.database)
 	}
 	return names

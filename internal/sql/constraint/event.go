@@ -22,26 +22,17 @@ func SpreadDatabases(c *vschema.Cluster, keyspace string) []*vschema.Database {
 	})
 }
 
-// IsBesideSpread reports whether the servers of db have another database that is spread.
-func IsBesideSpread(c *vschema.Cluster, db *vschema.Database) bool {
-	return slices.ContainsFunc(SpreadDatabases(c, db.Keyspace), func(other *vschema.Database) bool {
-		return other.Name != db.Name
-	})
-}
-
-// HasOtherKeyspace reports whether the cluster has a database outside the keyspace of db.
-func HasOtherKeyspace(c *vschema.Cluster, db *vschema.Database) bool {
+// HasDistantNeighbor reports whether the home of db may lack rows of another database, because that
+// is spread or in another keyspace.
+func HasDistantNeighbor(c *vschema.Cluster, db *vschema.Database) bool {
 	return slices.ContainsFunc(c.Databases(), func(other *vschema.Database) bool {
-		return other.Keyspace != db.Keyspace
+		return other.Keyspace != db.Keyspace || other.Sharded && other.Name != db.Name
 	})
 }
 
 // EventsMayNeedGateway is false if the home of db, which may be nil, can run any event.
 func EventsMayNeedGateway(c *vschema.Cluster, db *vschema.Database) bool {
-	if db == nil {
-		return false
-	}
-	return Applies(db) || IsBesideSpread(c, db) || HasOtherKeyspace(c, db)
+	return db != nil && (Applies(db) || HasDistantNeighbor(c, db))
 }
 
 // EventFault explains why the home shard cannot run an event of a database, or returns nil. The
@@ -61,12 +52,8 @@ func (c *checker) eventFault(db *vschema.Database, event *catalog.Routine) *Faul
 		f.Object = "event " + db.Name + "." + event.Name
 		return f
 	}
-	if found := c.propertiesOfEvent(db.Name, event); leavesDatabase(db.Name, found) {
-		// The server raises an error for a database of another keyspace, which a handler can hide.
-		mayHideError := found.HasHandlers && HasOtherKeyspace(c.VSchema, db)
-		if mayHideError || IsBesideSpread(c.VSchema, db) {
-			return because("its dynamic SQL or its use of another database")
-		}
+	if c.EventLeavesDatabase(db.Name, event) && HasDistantNeighbor(c.VSchema, db) {
+		return because("its dynamic SQL or its use of another database")
 	}
 	r := c.routine(db, event)
 	isPinnedElsewhere := r.Pinned != nil && !bytes.Equal(r.Pinned, db.Home)
@@ -80,20 +67,12 @@ func (c *checker) eventFault(db *vschema.Database, event *catalog.Routine) *Faul
 // names another database. It does not follow the code there, because that can change without a
 // check of this event.
 func (s Schema) EventLeavesDatabase(database string, event *catalog.Routine) bool {
-	return leavesDatabase(database, s.propertiesOfEvent(database, event))
-}
-
-// propertiesOfEvent describes an event and the code that it reaches in its own database.
-func (s Schema) propertiesOfEvent(database string, event *catalog.Routine) props.Properties {
 	own := s.Catalog.Database(database)
 	env := props.Env{
 		Catalog: catalog.New(0, own), Database: database, Mode: ModeOf(own).WithSQLMode(event.SQLMode),
 		KeyspaceOf: func(string) string { return "" },
 	}
-	return env.Derive(props.Statement{Src: []byte(event.Body), Class: props.Other, Database: database})
-}
-
-func leavesDatabase(database string, found props.Properties) bool {
+	found := env.Derive(props.Statement{Src: []byte(event.Body), Class: props.Other, Database: database})
 	for name := range found.Elsewhere {
 		// A client's text has the name for clients, which the servers' name may not equal.
 		if name.Database != database && !semantics.IsSystemSchema(name.Database) {

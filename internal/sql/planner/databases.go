@@ -180,8 +180,8 @@ func checkBeside(object string, database *vschema.Database, t *vschema.Table) er
 // constraint checks the code of spread databases.
 func (b *builder) checkCodeBeside(x *parse.DDLStmt, database *vschema.Database) error {
 	hasCode := x.Stored != nil && x.Object != "VIEW"
-	// Gateways run an event that names another database, unless no database is spread.
-	runsInGateway := x.Object == catalog.Event && constraint.IsBesideSpread(b.env.VSchema, database)
+	// Gateways run an event that names another database, unless one server has all databases.
+	runsInGateway := x.Object == catalog.Event && constraint.HasDistantNeighbor(b.env.VSchema, database)
 	if !hasCode || database.Sharded || runsInGateway {
 		return nil
 	}

@@ -164,13 +164,14 @@ func (b *builder) checkForeignCode(p *plan.Plan, stmt parse.Statement) error {
 	}
 	foreign := b.env.Props().ForeignOf(b.describe(p, stmt))
 	isMisplaced := func(r props.RoutineOf) bool {
-		lacksRows := b.needsOtherShards(r.Database, r.Def) || b.isPinnedElsewhere(p, r) || b.isMissing(r)
+		isMissing := b.isMissing(props.DatabaseUse{From: r.From, Database: r.Database})
+		lacksRows := isMissing || b.needsOtherShards(r.Database, r.Def) || b.isPinnedElsewhere(p, r)
 		return lacksRows && (!onlyExplains || b.schema().Routine(b.database(r.Database), r.Def).Writes)
 	}
 	// The code can be older than the table, so that checkCodeBeside has not seen its placement.
-	lacksRows := !onlyExplains && slices.ContainsFunc(foreign.Tables, b.isOutOfReach)
-	// The server would raise an error for a database that it lacks, and a handler could hide that.
-	lacksRows = lacksRows || !onlyExplains && foreign.LeavesKeyspace
+	isOutOfReach := slices.ContainsFunc(foreign.Tables, b.isOutOfReach) ||
+		slices.ContainsFunc(foreign.Databases, b.isMissing)
+	lacksRows := isOutOfReach && !onlyExplains
 	if !foreign.WritesInert && !lacksRows && !slices.ContainsFunc(foreign.Routines, isMisplaced) {
 		return nil
 	}
@@ -199,12 +200,15 @@ func (b *builder) isOutOfReach(use props.TableUse) bool {
 	return areApart(from.Shards, from.Home, t.KeyspaceID())
 }
 
-// isMissing reports whether the code of a compact database calls a routine of one on another shard.
-// The server would raise an error that a handler could hide.
-func (b *builder) isMissing(use props.RoutineOf) bool {
+// isMissing reports whether code names a database of another keyspace, or the code of a compact
+// database names one on another shard. The server would raise an error that a handler could hide.
+func (b *builder) isMissing(use props.DatabaseUse) bool {
 	from, db := b.database(use.From), b.database(use.Database)
 	if from == nil || db == nil {
 		return false
+	}
+	if from.Keyspace != db.Keyspace {
+		return true
 	}
 	return !from.Sharded && !db.Sharded && areApart(from.Shards, from.Home, db.Home)
 }

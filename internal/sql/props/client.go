@@ -93,6 +93,28 @@ func (f *finder) checkCode(body source, code parse.Cursor, settings []string) {
 	}
 }
 
+// HasHandlers reports whether any routine of db, or any trigger that a server fires there, may
+// declare a handler. mode gives the flavor and version.
+func HasHandlers(db *catalog.Database, mode parse.Mode) bool {
+	mayDeclare := func(body, sqlMode string) bool {
+		isHidden := body == ""
+		return isHidden || tokensOf(body, sqlMode, mode).Has("HANDLER")
+	}
+	for _, r := range db.Routines() {
+		if mayDeclare(r.Body, r.SQLMode) {
+			return true
+		}
+	}
+	for _, t := range db.Tables() {
+		for _, trigger := range t.Triggers {
+			if mayDeclare(trigger.Body, trigger.SQLMode) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // mayShowFoundRows returns Effects.MayShowFoundRows, once all code has been examined.
 func (f *finder) mayShowFoundRows() bool {
 	// If the code has SQL_CALC_FOUND_ROWS, the session takes the count from the connection after

@@ -25,9 +25,12 @@ type Foreign struct {
 	Tables []TableUse
 	// WritesInert is true if they may write a table whose triggers gateways fire.
 	WritesInert bool
-	// LeavesKeyspace is true if they name a database of another keyspace, which their server lacks.
-	LeavesKeyspace bool
+	// Databases has every database that they name, whether or not it or the object there exists.
+	Databases []DatabaseUse
 }
+
+// DatabaseUse is a database that the code of the database From names.
+type DatabaseUse struct{ From, Database string }
 
 // TableUse is a table that a server reaches from the code of the database From.
 type TableUse struct{ From, Database, Name string }
@@ -104,13 +107,11 @@ func (f *finder) addQualified(own *catalog.Database, code parse.Cursor, write bo
 		other := f.env.databaseBeside(own, qualifier)
 		if other == nil {
 			f.noteElsewhere(qualifier, "")
-			// The planner places the names in the client's own statement.
-			if isInCode := f.depth+f.views > 0; isInCode && f.env.isInOtherKeyspace(own, qualifier) {
-				f.foreign.LeavesKeyspace = true
-			}
+			f.noteDatabaseUse(own, qualifier)
 			continue
 		}
 		f.noteElsewhere(other.Name, "")
+		f.noteDatabaseUse(own, other.Name)
 		if f.crossings == 0 {
 			f.origin = own.Name
 		}
@@ -118,6 +119,17 @@ func (f *finder) addQualified(own *catalog.Database, code parse.Cursor, write bo
 		f.addName(other, code, i, write)
 		f.crossings--
 	}
+}
+
+func (f *finder) noteDatabaseUse(own *catalog.Database, database string) {
+	// The planner places the names in the client's own statement.
+	if isInCode := f.depth+f.views > 0; !isInCode {
+		return
+	}
+	if own.FoldNames {
+		database = strings.ToLower(database)
+	}
+	f.foreign.Databases = append(f.foreign.Databases, DatabaseUse{own.Name, database})
 }
 
 func (f *finder) noteElsewhere(database, name string) {
@@ -138,16 +150,6 @@ func (e Env) databaseBeside(own *catalog.Database, name string) *catalog.Databas
 		}
 	}
 	return nil
-}
-
-// isInOtherKeyspace reports whether the cluster has a database with the name, outside the keyspace
-// of own.
-func (e Env) isInOtherKeyspace(own *catalog.Database, name string) bool {
-	keyspace := e.KeyspaceOf(name)
-	if keyspace == "" && own.FoldNames {
-		keyspace = e.KeyspaceOf(strings.ToLower(name))
-	}
-	return keyspace != "" && keyspace != e.KeyspaceOf(own.Name)
 }
 
 // isCalled reports whether the servers know db, which may be nil, by the name.

@@ -95,8 +95,20 @@ func (n *nesting) advance(code parse.Cursor, i int, expectsTable bool) bool {
 		return n.listsTables
 	case "INSERT", "REPLACE", "TRUNCATE": // these are also functions
 		return code.At(i+1).Word != "("
-	case "TABLE", "HANDLER":
+	case "TABLE", "TABLES", "VIEW":
+		// DROP TABLE and the like take a list, but the commas of CREATE and ALTER part clauses.
+		n.listsTables = n.listsTables || startsListOfTables(code, i)
 		return true
+	case "HANDLER", "REFERENCES":
+		return true
+	case "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "SEQUENCE":
+		return slices.Contains([]string{"DROP", "ALTER"}, code.At(i-1).Word)
+	case "TO", "RENAME": // RENAME TABLE a TO b, and ALTER TABLE a RENAME [TO] b
+		return code[i].Word == "RENAME" || precededInStatement(code, i, "RENAME")
+	case "ON":
+		return code.At(i-2).Word == "INDEX"
+	case "IF", "NOT", "EXISTS": // as in DROP TABLE IF EXISTS t; a condition is not in such a place
+		return expectsTable
 	case "INTO":
 		n.listsTables = false
 		return expectsTable
@@ -109,6 +121,15 @@ func (n *nesting) advance(code parse.Cursor, i int, expectsTable bool) bool {
 		n.listsTables = false
 	}
 	return false
+}
+
+// startsListOfTables reports whether several names can follow the word TABLE, TABLES or VIEW at i.
+func startsListOfTables(code parse.Cursor, i int) bool {
+	verb := code.At(i - 1).Word
+	if verb == "TEMPORARY" {
+		verb = code.At(i - 2).Word
+	}
+	return slices.Contains([]string{"DROP", "RENAME", "ANALYZE", "OPTIMIZE", "REPAIR", "CHECK", "CHECKSUM"}, verb)
 }
 
 // NamedDatabases returns the qualifiers of the tables, views and routines that code uses.
