@@ -112,6 +112,8 @@ func (b *fixture) codeOfOtherKeyspace(t *testing.T) {
 	expectAll(t, b.dialWithLocalFile(t, b.addr, "local"), "1235 "+loadSQL("copied", ""))
 
 	expectAll(t, local, "CALL counts_remote()", "SELECT @n => 2", "1235 INSERT INTO copied VALUES (2, 0)",
+		"CREATE PROCEDURE finds(d text) SELECT COUNT(*) INTO @n FROM information_schema.TABLES WHERE TABLE_SCHEMA = d",
+		"CALL finds('remote')", "SELECT @n => 1",
 		"DROP TRIGGER copies", "1235 "+trigger, "INSERT INTO copied VALUES (2, remote.five())",
 		"CREATE PROCEDURE counts_any(name text)"+handler+"SET @q = CONCAT('SELECT COUNT(*) INTO @n FROM ', name); "+
 			"PREPARE s FROM @q; EXECUTE s; END",

@@ -22,21 +22,22 @@ import (
 // reference table, it reaches only one shard or one copy. See docs/design/privileges.md.
 
 // DynamicSQLReason says why the gateway must run the CALL or compound statement that p leaves to a
-// server, or returns "". For a plan without dynamic SQL, it does not allocate.
+// server, or returns "". It does not allocate if the plan shows all databases that the code uses.
 func (r *Runner) DynamicSQLReason(p *plan.Plan) string {
-	isDynamic := p.Class == plan.Other && p.Effects != nil && p.Effects.Dynamic
-	if !isDynamic || p.Fast == nil || r.back.Route.Scope.Shard != "" {
+	isDynamic := p.Effects != nil && p.Effects.Dynamic
+	hidesDatabases := p.Class == plan.Other && (isDynamic || p.MayUseAnyDatabase)
+	if !hidesDatabases || p.Fast == nil || r.back.Route.Scope.Shard != "" {
 		return ""
 	}
 	snap := r.meta.Targets.Current()
 	switch own := snap.VSchema.Database(p.Fast.Database); {
 	case own == nil:
 		return ""
-	case r.dynamicSQLMayLeaveShard(snap, own):
+	case isDynamic && r.dynamicSQLMayLeaveShard(snap, own):
 		return "its dynamic SQL may use a sharded database"
-	case r.dynamicSQLMayMissDatabase(snap, own, p.HasHandlers):
-		return "a handler could hide that a server lacks a database which its dynamic SQL uses"
-	case p.Effects.MayAddColumn && r.dynamicSQLMayAlter(snap, own):
+	case r.mayMissDatabase(snap, own, p):
+		return "it might not notice that its server lacks a database"
+	case isDynamic && p.Effects.MayAddColumn && r.dynamicSQLMayAlter(snap, own):
 		// Only the finished text shows a default such as UUID(), which checkReplicable refuses.
 		return "its dynamic SQL may add a column"
 	}
@@ -72,10 +73,13 @@ func (r *Runner) dynamicSQLMayLeaveShard(snap *discovery.Snapshot, own *vschema.
 	return mayLeave(r.meta.Grants()) || slices.ContainsFunc(r.grantsOfDefiners(snap, own.Name), mayLeave)
 }
 
-// dynamicSQLMayMissDatabase reports whether dynamic SQL in own can have privileges on a database
-// that the home of own lacks, while a handler could hide the server's error. hasHandlers is true if
-// the code that contains the dynamic SQL has one.
-func (r *Runner) dynamicSQLMayMissDatabase(snap *discovery.Snapshot, own *vschema.Database, hasHandlers bool) bool {
+// mayMissDatabase reports whether the code of p, which is in own, can have privileges on a database
+// that the home of own lacks, and could succeed in spite of that. A handler can hide the server's
+// error, and information_schema gives none.
+func (r *Runner) mayMissDatabase(snap *discovery.Snapshot, own *vschema.Database, p *plan.Plan) bool {
+	if snap.SourceDatabase(own.Name) != nil { // only the source of an import can run its code
+		return false
+	}
 	accounts := append(r.grantsOfDefiners(snap, own.Name), r.meta.Grants())
 	var reachable []*vschema.Database
 	missesDatabase := false
@@ -95,7 +99,8 @@ func (r *Runner) dynamicSQLMayMissDatabase(snap *discovery.Snapshot, own *vschem
 		known := snap.Catalog.Database(db.Name)
 		return known == nil || props.HasHandlers(known, r.back.Mode)
 	}
-	return missesDatabase && (hasHandlers || slices.ContainsFunc(reachable, mayHaveHandlers))
+	isTolerant := p.HasHandlers || p.MayUseAnyDatabase
+	return missesDatabase && (isTolerant || slices.ContainsFunc(reachable, mayHaveHandlers))
 }
 
 // dynamicSQLMayAlter reports whether dynamic SQL in own can have the privilege to alter a table on

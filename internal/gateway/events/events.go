@@ -66,8 +66,8 @@ func Run(ctx context.Context, cfg Config) {
 type home struct {
 	// databases maps their names on the server to those for clients.
 	databases map[string]string
-	// besideSpread has the clients' names of those whose events may need gateways.
-	besideSpread []string
+	// mayQueue has the clients' names of those whose events may need gateways.
+	mayQueue []string
 }
 
 func homesOf(snap *discovery.Snapshot) map[*pool.Pool]*home {
@@ -90,8 +90,8 @@ func homesOf(snap *discovery.Snapshot) map[*pool.Pool]*home {
 			homes[server] = &home{databases: map[string]string{}}
 		}
 		homes[server].databases[served.DBName] = db.Name
-		if needsGateways[db.Keyspace] {
-			homes[server].besideSpread = append(homes[server].besideSpread, db.Name)
+		if hasOtherKeyspace := len(needsGateways) > 1; hasOtherKeyspace || needsGateways[db.Keyspace] {
+			homes[server].mayQueue = append(homes[server].mayQueue, db.Name)
 		}
 	}
 	return homes
@@ -161,7 +161,7 @@ func (r *runner) isDue(h *home, s *schedule, now time.Time) bool {
 	if now.Sub(s.foundAt) < busyPeriod || waited > restInterval {
 		return true
 	}
-	return waited > interval && slices.ContainsFunc(h.besideSpread, r.cfg.HasEvents)
+	return waited > interval && slices.ContainsFunc(h.mayQueue, r.cfg.HasEvents)
 }
 
 // noteOutcome logs a failure of polls once. A few are normal during a failover.

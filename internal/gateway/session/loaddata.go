@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/loaddata"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -146,34 +147,47 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 }
 
 // loadReachesOtherDatabase reports whether a load into db uses another database, through its SET
-// clause, a view or stored code, in a cluster whose rows are not all on one server. That server
-// could then skip the triggers that gateways fire, read one shard, or lack the database. Only the
-// plan of an INSERT checks that.
+// clause, a view or stored code, that is in another keyspace or in one with a spread database. The
+// server could then lack that database, skip the triggers that gateways fire, or read one shard.
+// Only the plan of an INSERT checks that.
 func loadReachesOtherDatabase(s *Session, st *parse.LoadDataStmt, sql []byte, db *discovery.Database) (bool, error) {
 	snap := s.stmt.snap
-	isDistant := func(other *vschema.Database) bool { return other.Sharded || other.Keyspace != db.Keyspace.Name }
-	if s.shared.Schemas == nil || !slices.ContainsFunc(snap.VSchema.Databases(), isDistant) {
+	if s.shared.Schemas == nil {
 		return false, nil
 	}
-	if err := s.meta.LoadDatabase(db.Name, true); err != nil {
-		return false, err
+	isInOtherKeyspace := func(other *vschema.Database) bool { return other.Keyspace != db.Keyspace.Name }
+	isBesideSpread := len(constraint.SpreadDatabases(snap.VSchema, db.Keyspace.Name)) > 0
+	if !isBesideSpread && !slices.ContainsFunc(snap.VSchema.Databases(), isInOtherKeyspace) {
+		return false, nil
 	}
-	env := s.env(s.meta.WithLoadedCatalog(snap))
-	p := &plan.Plan{Databases: []string{db.Name}, Properties: env.Props().Derive(props.Statement{
-		Src: sql, Tree: st, Class: plan.Write, Tables: []string{db.Name + "." + st.Table.Name.Name}, Database: db.Name,
-	})}
-	for name := range p.Elsewhere { // addIndirect sees only this keyspace
-		if ks := snap.KeyspaceOf(name.Database); ks != nil && ks.Name != db.Keyspace.Name {
-			return true, nil
+	// The code of each database can lead on to further ones, which must be loaded in turn.
+	databases := []string{db.Name}
+	for range maxPlanAttempts {
+		if err := s.meta.LoadDatabases(databases, databases); err != nil {
+			return false, err
 		}
+		env := s.env(s.meta.WithLoadedCatalog(snap))
+		p := &plan.Plan{Databases: []string{db.Name}, Properties: env.Props().Derive(props.Statement{
+			Src: sql, Tree: st, Class: plan.Write, Database: db.Name,
+			Tables: []string{db.Name + "." + st.Table.Name.Name},
+		})}
+		for name := range p.Elsewhere { // addIndirect sees only this keyspace
+			if other := snap.VSchema.Database(name.Database); other != nil && isInOtherKeyspace(other) {
+				return true, nil
+			}
+		}
+		var d dependencies
+		d.addDatabase(db.Name, env)
+		for _, n := range planner.NeedsOf(st, env) {
+			d.addDatabase(cmp.Or(n.Alias.Database, n.Database), env)
+		}
+		d.addIndirect(p, snap, env)
+		if isBesideSpread || len(d.databases) <= len(databases) {
+			return isBesideSpread && len(d.databases) > 1, nil
+		}
+		databases = d.databases
 	}
-	var d dependencies
-	d.addDatabase(db.Name, env)
-	for _, n := range planner.NeedsOf(st, env) {
-		d.addDatabase(cmp.Or(n.Alias.Database, n.Database), env)
-	}
-	d.addIndirect(p, snap, env)
-	return len(d.databases) > 1, nil
+	return true, nil
 }
 
 // loadSharded parses the client's file and inserts the rows in batches.

@@ -64,7 +64,7 @@ func (c *checker) eventFault(db *vschema.Database, event *catalog.Routine) *Faul
 }
 
 // EventLeavesDatabase reports whether an event, or the code that it reaches, has dynamic SQL or
-// names another database. It does not follow the code there, because that can change without a
+// may use another database. It does not follow the code there, because that can change without a
 // check of this event.
 func (s Schema) EventLeavesDatabase(database string, event *catalog.Routine) bool {
 	own := s.Catalog.Database(database)
@@ -79,7 +79,7 @@ func (s Schema) EventLeavesDatabase(database string, event *catalog.Routine) boo
 			return true
 		}
 	}
-	return found.Effects != nil && found.Effects.Dynamic
+	return found.MayUseAnyDatabase || found.Effects != nil && found.Effects.Dynamic
 }
 
 // GatewaysRunEvent reports whether gateways must run an event. It returns an

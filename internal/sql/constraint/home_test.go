@@ -70,7 +70,7 @@ func TestEventLeavesDatabase(t *testing.T) {
 	})
 	for body, want := range map[string]bool{
 		"DELETE x FROM shop.u x WHERE x.id = 1":                  false,
-		"SELECT COUNT(*) INTO @n FROM information_schema.tables": false,
+		"SELECT COUNT(*) INTO @n FROM information_schema.tables": true,
 		"CALL dyn()":                   true,
 		"CALL afar()":                  true,
 		"SET @n = other.f()":           true,

@@ -199,6 +199,10 @@ func (b *builder) checkCodeBeside(x *parse.DDLStmt, database *vschema.Database) 
 		if other == nil || !isQualifier || isTable[token.Name] {
 			continue
 		}
+		// No move could bring that database closer, so the gateway will run the procedure.
+		if x.Object == catalog.Procedure && other.Keyspace != database.Keyspace {
+			continue
+		}
 		name := semantics.DeclaredName(b.env.Catalog, other, tokens[i+2].Name)
 		// A refusal would show that the table exists, and where. The server denies its use anyway.
 		if b.env.Privileges != nil && b.env.Privileges(other.Name, name)&grant.DatabaseLevel == 0 {

@@ -80,6 +80,7 @@ func (f *finder) checkCode(body source, code parse.Cursor, settings []string) {
 		f.effects.NeedsFoundRows = true
 	}
 	f.hasHandlers = f.hasHandlers || code.Has("HANDLER")
+	f.mayUseAnyDatabase = f.mayUseAnyDatabase || mayUseAnyDatabase(code)
 	f.readsFoundRows = f.readsFoundRows || program.NamedCounts(code)&program.FoundRows != 0
 	if name := ClientFunction(body.text, body.mode); name != "" {
 		f.needGateway(name+"() in stored code that a server runs", "create that code again through a gateway")

@@ -69,6 +69,9 @@ type Properties struct {
 	Elsewhere map[CodeName]bool
 	// HasHandlers is true if the stored code that the statement reaches declares a handler.
 	HasHandlers bool
+	// MayUseAnyDatabase is true if that code reads information_schema, or names a whole database in
+	// SHOW or DDL. Elsewhere lacks such a database.
+	MayUseAnyDatabase bool
 	// Volatility describes the values that a write stores through triggers and column defaults.
 	Volatility Volatility
 	// ReadsServerFilled is true if the statement may read a column with an expression as its
@@ -142,10 +145,10 @@ func (e Env) Derive(s Statement) Properties {
 		Effects:     effects,
 		GatewayOnly: code.gatewayOnly,
 		Elsewhere:   code.elsewhere,
-		HasHandlers: code.hasHandlers,
 		ReplicaSafe: e.replicaSafe(s, uses, effects),
 		SameServer:  sameServer(s, uses, code),
 	}
+	p.HasHandlers, p.MayUseAnyDatabase = code.hasHandlers, code.mayUseAnyDatabase
 	if code.callsDatabase {
 		p.Uses |= HidesDatabaseUse
 	}

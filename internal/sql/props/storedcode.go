@@ -22,6 +22,8 @@ type finder struct {
 	called *source
 	// These are true if any of the code has a handler, or calls FOUND_ROWS().
 	hasHandlers, readsFoundRows bool
+	// mayUseAnyDatabase is as in Properties.
+	mayUseAnyDatabase bool
 	// callsDatabase is true if a view, a default or a generated column has DATABASE(). Unlike a
 	// routine, it gets the default database of the statement.
 	callsDatabase bool

@@ -2,6 +2,7 @@ package props
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -12,6 +13,9 @@ type nesting struct {
 	listsTables bool
 	// hasOperandFrom is true in the arguments of a function such as EXTRACT(YEAR FROM t.c).
 	hasOperandFrom bool
+	// lead is the word that comes before a table in the rest of the statement, as ON does in
+	// CREATE INDEX. It is usually "".
+	lead string
 }
 
 // qualifiedObjects returns the sorted positions of the names of tables, views, sequences and
@@ -98,15 +102,23 @@ func (n *nesting) advance(code parse.Cursor, i int, expectsTable bool) bool {
 	case "TABLE", "TABLES", "VIEW":
 		// DROP TABLE and the like take a list, but the commas of CREATE and ALTER part clauses.
 		n.listsTables = n.listsTables || startsListOfTables(code, i)
-		return true
-	case "HANDLER", "REFERENCES":
+		return code.At(i+1).Word != "(" // a function can be called tables or view
+	case "HANDLER", "REFERENCES", "DESCRIBE", "DESC", "EXPLAIN":
 		return true
 	case "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "SEQUENCE":
 		return slices.Contains([]string{"DROP", "ALTER"}, code.At(i-1).Word)
-	case "TO", "RENAME": // RENAME TABLE a TO b, and ALTER TABLE a RENAME [TO] b
-		return code[i].Word == "RENAME" || precededInStatement(code, i, "RENAME")
-	case "ON":
-		return code.At(i-2).Word == "INDEX"
+	case "SHOW":
+		n.lead = "IN"
+	case "RENAME": // RENAME TABLE a TO b, and ALTER TABLE a RENAME [TO] b
+		n.lead = "TO"
+		return true
+	case "INDEX":
+		verbs := []string{"CREATE", "REPLACE", "UNIQUE", "FULLTEXT", "SPATIAL", "DROP"}
+		if slices.Contains(verbs, code.At(i-1).Word) {
+			n.lead = "ON"
+		}
+	case "IN", "TO", "ON":
+		return code[i].Word == n.lead && code.At(i+1).Word != "("
 	case "IF", "NOT", "EXISTS": // as in DROP TABLE IF EXISTS t; a condition is not in such a place
 		return expectsTable
 	case "INTO":
@@ -118,7 +130,7 @@ func (n *nesting) advance(code parse.Cursor, i int, expectsTable bool) bool {
 		isIndexHint := code.At(i-2).Word == "FOR"
 		n.listsTables = n.listsTables && isIndexHint
 	case ";", "SELECT", "VALUES", "SET", "WHERE", "HAVING", "LIMIT", "RETURNING":
-		n.listsTables = false
+		n.listsTables, n.lead = false, ""
 	}
 	return false
 }
@@ -130,6 +142,30 @@ func startsListOfTables(code parse.Cursor, i int) bool {
 		verb = code.At(i - 2).Word
 	}
 	return slices.Contains([]string{"DROP", "RENAME", "ANALYZE", "OPTIMIZE", "REPAIR", "CHECK", "CHECKSUM"}, verb)
+}
+
+// mayUseAnyDatabase reports whether code can depend on a database that qualifiedObjects does not
+// find, because it reads information_schema, lists a database, or has DDL on one.
+func mayUseAnyDatabase(code parse.Cursor) bool {
+	isInShow := false
+	for i, x := range code {
+		switch x.Word {
+		case "SHOW", ";":
+			isInShow = x.Word == "SHOW"
+		case "FROM", "IN", "DATABASES", "SCHEMAS":
+			if isInShow {
+				return true
+			}
+		case "DATABASE", "SCHEMA":
+			if slices.Contains([]string{"CREATE", "REPLACE", "ALTER", "DROP"}, code.At(i-1).Word) {
+				return true
+			}
+		}
+		if strings.EqualFold(x.Name, "information_schema") {
+			return true
+		}
+	}
+	return false
 }
 
 // NamedDatabases returns the qualifiers of the tables, views and routines that code uses.

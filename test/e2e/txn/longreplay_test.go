@@ -34,10 +34,15 @@ func TestPromotionWaitsForLongReplay(t *testing.T) {
 			keys[i] = fmt.Sprint(i + 1)
 		}
 		old := primaryOf(t, c, "-80")
+		oldID, err := c.QueryServer(serverOf(t, c, old), "SELECT @@server_id")
+		if err != nil {
+			t.Fatal(err)
+		}
 		a.exec("INSERT INTO item VALUES (4, 0, '')", "INSERT INTO slow VALUES "+strings.Join(values, ", "),
-			// Only the replay is slow, and not the original or the competing write.
+			// The statement is slow only on the promoted replica. With USER() in place of the ID,
+			// gateways would fire the trigger, and the replay would not.
 			"CREATE TRIGGER pause BEFORE UPDATE ON slow FOR EACH ROW BEGIN DECLARE slept int; "+
-				"SET slept = SLEEP(IF(USER() LIKE 'pelorus_recovery%', 0.5, 0)); END",
+				"SET slept = SLEEP(IF(@@server_id = "+oldID+", 0, 0.5)); END",
 			"BEGIN", claim, "UPDATE slow SET n = 100 WHERE id = 1 AND k IN ("+strings.Join(keys, ", ")+")")
 		stopped := c.Failpoint("stop-decided")
 		commit := a.start("COMMIT")
