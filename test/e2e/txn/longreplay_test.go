@@ -6,6 +6,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
@@ -34,19 +35,16 @@ func TestPromotionWaitsForLongReplay(t *testing.T) {
 			keys[i] = fmt.Sprint(i + 1)
 		}
 		old := primaryOf(t, c, "-80")
-		oldID, err := c.QueryServer(serverOf(t, c, old), "SELECT @@server_id")
-		if err != nil {
-			t.Fatal(err)
-		}
 		a.exec("INSERT INTO item VALUES (4, 0, '')", "INSERT INTO slow VALUES "+strings.Join(values, ", "),
-			// The statement is slow only on the promoted replica. With USER() in place of the ID,
-			// gateways would fire the trigger, and the replay would not.
+			// Only the replay is slow, because its NOW() is that of the original statement. With
+			// USER() in the condition, gateways would fire the trigger, and the replay would not.
 			"CREATE TRIGGER pause BEFORE UPDATE ON slow FOR EACH ROW BEGIN DECLARE slept int; "+
-				"SET slept = SLEEP(IF(@@server_id = "+oldID+", 0, 0.5)); END",
+				"SET slept = SLEEP(IF(SYSDATE() > NOW() + INTERVAL 1 SECOND, 0.5, 0)); END",
 			"BEGIN", claim, "UPDATE slow SET n = 100 WHERE id = 1 AND k IN ("+strings.Join(keys, ", ")+")")
 		stopped := c.Failpoint("stop-decided")
 		commit := a.start("COMMIT")
 		stopped()
+		time.Sleep(2 * time.Second) // lets the statement's time become old
 		c.Kill("tablet-" + old)
 		c.Kill("mysqld-" + old)
 		signal(t, c.Running()["gateway-1"], syscall.SIGCONT)
