@@ -150,18 +150,29 @@ func (c server) chooseMethod(
 	if r.GetKind() == trash.DropDatabase && len(staying(r, t).GetKeys()) == 0 {
 		return nil
 	}
+	if err := c.decideMayCopy(ctx, live, t); err != nil {
+		return err
+	}
+	columns, err := c.columnsOf(ctx, live)
+	// A copy computes stored columns again, and their values can depend on the writer's time zone.
+	prefersCopy := bytes <= smallBytes && !columns.hasStored
+	t.IsCopy = new(t.GetMayCopy() && prefersCopy)
+	return err
+}
+
+// decideMayCopy sets MayCopy of the record t of a table. t must have its definition and size.
+func (c server) decideMayCopy(ctx context.Context, live table, t *tabletv1.KeptTable) error {
+	def, err := ddl.ParseDefinition(string(t.GetDefinition()))
+	if err != nil {
+		return err
+	}
 	isCopyable, err := c.isCopyable(ctx, live, def)
 	if err != nil {
 		return err
 	}
-	columns, err := c.columnsOf(ctx, live)
-	isSmall := bytes <= smallBytes
-	hasRoom := isSmall || bytes <= maxCopiedBytes && !c.isShort
+	hasRoom := t.GetBytes() <= smallBytes || t.GetBytes() <= maxCopiedBytes && !c.isShort
 	t.MayCopy = new(isCopyable && hasRoom)
-	// A copy computes stored columns again, and their values can depend on the writer's time zone.
-	prefersCopy := isSmall && !columns.hasStored
-	t.IsCopy = new(t.GetMayCopy() && prefersCopy)
-	return err
+	return nil
 }
 
 // staying returns the dependents of a table that must exist after the agent has kept it. DROP TABLE
@@ -197,6 +208,12 @@ func (c server) keepTable(ctx context.Context, r *tabletv1.TrashRecord, t *table
 	}
 	live, kept := table{r.GetDatabase().GetDbName(), t.GetName()}, table{holdingDatabase(r), t.GetName()}
 	refusal := c.useMethod(ctx, r, t)
+	// DROP DATABASE considers a copy only now, which saves queries for each of its tables.
+	if isRefusal(refusal) && t.MayCopy == nil {
+		if err := c.decideMayCopy(ctx, live, t); err != nil {
+			return err
+		}
+	}
 	if !isRefusal(refusal) || !t.GetMayCopy() {
 		return refusal
 	}

@@ -1,6 +1,7 @@
 package trash
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -146,7 +147,8 @@ func (w twins) keep(kind string, tables []string, checksKeys bool) {
 		Databases: []string{w.kept},
 	}
 	if kind == trash.DropDatabase {
-		if _, err := w.service.KeepDatabase(w.t.Context(), record); err != nil {
+		warnings, err := w.service.KeepDatabase(w.t.Context(), record)
+		if err := errors.Join(append(warnings, err)...); err != nil {
 			w.t.Fatal(err)
 		}
 		return
@@ -243,6 +245,10 @@ func TestKeepingChangesNothingElse(t *testing.T) {
 					r = removals[1+rng.IntN(len(removals)-1)]
 					also = scripts[names[rng.IntN(len(names))]]
 					checksKeys = r.kind != trash.DropDatabase && rng.IntN(2) == 0
+				}
+				// MariaDB refuses to rename this table, and DROP DATABASE prefers that to a copy.
+				if name == "mismatched key" && i == 2 {
+					r, also, checksKeys = removals[4], scripts["generated"], false
 				}
 				n++
 				t.Run(fmt.Sprint(name, " ", bytes, " ", r.sql), func(t *testing.T) {
