@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/schema/eventqueue"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/schema/indexddl"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -95,6 +96,9 @@ func newTestCluster(t *testing.T, server *servers.Server) *testCluster {
 	conn, err := client.Dial(ctx, client.Config{Addr: server.Addr, User: "root"})
 	must(err)
 	defer conn.Close()
+	// DDL looks there for the executions of dropped events. An agent would create the table.
+	must(conn.ExecAll(ctx, "CREATE DATABASE IF NOT EXISTS _pelorus", "CREATE TABLE IF NOT EXISTS _pelorus."+
+		eventqueue.OrphanTable+" (thread BIGINT UNSIGNED PRIMARY KEY, db VARBINARY(256), created_at DATETIME(6))"))
 	for i, shard := range sweepShards {
 		must(c.topo.CreateShard(ctx, &topov1.Shard{Keyspace: new("shop"), Name: &shard, Serving: new(true)}))
 		db := dbNameOf(shard)
