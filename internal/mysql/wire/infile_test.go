@@ -60,6 +60,7 @@ func TestFootprintOfIdleConnections(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return m.HeapAlloc + m.StackInuse
 	}
+	command := pattern(40_000) // the first call allocates 48 MiB
 	before := heap()
 	type session struct {
 		peer *Conn
@@ -80,7 +81,7 @@ func TestFootprintOfIdleConnections(t *testing.T) {
 			s.done <- err
 		}()
 		a.SetSeq(0)
-		if err := a.send(pattern(40_000)); err != nil {
+		if err := a.send(command); err != nil {
 			t.Fatal(err)
 		}
 		<-ready

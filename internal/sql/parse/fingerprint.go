@@ -143,6 +143,9 @@ func (f *fingerprinter) scan(m *Mode) bool {
 			fallthrough
 		case classDigit:
 			end, kind := number(src, i)
+			if end < 0 {
+				return false
+			}
 			switch kind {
 			case kindIdent:
 				end = skipDotted(src, end)

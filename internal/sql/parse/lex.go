@@ -257,7 +257,7 @@ func skipBlock(src []byte, i, nested int) int {
 
 // number returns the end and the kind of the number at i, which starts with a digit or with a dot
 // and a digit. For an identifier that starts with a digit, such as 1a, it returns the identifier's
-// end and kindIdent.
+// end and kindIdent. The end is -1 for a number with a point and an exponent without digits.
 func number(src []byte, i int) (end int, kind tokenKind) {
 	start := i
 	if src[i] == '0' && i+2 < len(src) {
@@ -285,6 +285,10 @@ func number(src []byte, i int) (end int, kind tokenKind) {
 		i = skipDigits(src, i+1)
 		if end = exponent(src, i); end > 0 {
 			return end, kindFloat
+		}
+		// Servers drop such a number, so that "db 1.e.t" would hide the name db.t.
+		if i < len(src) && src[i]|0x20 == 'e' {
+			return -1, kindFloat
 		}
 		return i, kindDecimal
 	}
