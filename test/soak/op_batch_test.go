@@ -3,12 +3,15 @@ package soak
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
+	"github.com/pelorusdb/pelorus/test/harness/bank"
 )
 
 // BatchedUpdate increments all rows of a table, one in each batch.
@@ -21,8 +24,10 @@ func (operations) BatchedUpdate() operation {
 		rows := s.fill(depot, table)
 		s.execute(depot, "UPDATE "+table+" SET n = 0")
 		// A lost answer must not lead to a second statement, so a fault ends the attempts too.
-		began, isUnknown := time.Now(), false
+		began, isUnknown, earlierShards := time.Now(), false, s.shards(bank.Keyspace)
+		var answer error
 		s.executeUntil(depot, "BATCH LIMIT 1 UPDATE "+table+" SET n = n + 1 + SLEEP(0.5)", func(err error) bool {
+			answer = err
 			isUnknown = err != nil && s.followsFault(began)
 			return err == nil || isUnknown
 		})
@@ -44,7 +49,37 @@ func (operations) BatchedUpdate() operation {
 		for i, row := range rows {
 			rows[i] = fmt.Sprint(strings.Fields(row)[0], "\t", n)
 		}
+		if key := keyOfPartialUpdate(answer); key != "" && hasBriefTerm(earlierShards, s.shards(bank.Keyspace)) {
+			// The operator does what the error says. That repairs neither a row up to the key, nor
+			// one that has changed twice.
+			s.execute(depot, "UPDATE "+table+" SET n = 1 WHERE n = 0 AND id > "+key)
+		}
 		s.wantRows(depot+"."+table, rows)
 		s.moment(func() { s.execute(depot, "DROP TABLE IF EXISTS "+table) })
 	}}
+}
+
+var partialUpdatePattern = regexp.MustCompile(`may have lost committed batches; all rows are done up to key \((\d+)\)`)
+
+// keyOfPartialUpdate returns the key up to which a batched UPDATE has reported its work as done,
+// when a failover has ended it. It returns "" for any other answer.
+func keyOfPartialUpdate(answer error) string {
+	if match := partialUpdatePattern.FindStringSubmatch(fmt.Sprint(answer)); match != nil {
+		return match[1]
+	}
+	return ""
+}
+
+// hasBriefTerm reports whether a term of some shard has both begun and ended between two readings.
+// Its primary can have died before a control node saw it use semi-sync, and such a failover must
+// end a batched UPDATE; see docs/guides/batches.md. A single failover must not.
+func hasBriefTerm(before, after []*topov1.Shard) bool {
+	for _, old := range before {
+		for _, shard := range after {
+			if shard.GetName() == old.GetName() && shard.GetTerm() >= old.GetTerm()+2 {
+				return true
+			}
+		}
+	}
+	return false
 }
