@@ -18,6 +18,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/control/node"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -115,7 +116,9 @@ func TestFullEtcd(t *testing.T) {
 			t.Fatalf("the space is %+v, %v", space, err)
 		}
 		if space.UsedBytes >= quota/2 {
-			time.Sleep(time.Second)
+			if err := retry.Sleep(t.Context(), time.Second); err != nil {
+				t.Fatal(err)
+			}
 		}
 	}
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
@@ -44,7 +45,10 @@ func TestPromotionWaitsForLongReplay(t *testing.T) {
 		stopped := c.Failpoint("stop-decided")
 		commit := a.start("COMMIT")
 		stopped()
-		time.Sleep(2 * time.Second) // lets the statement's time become old
+		// The trigger needs the statement's time to be more than a second old.
+		if err := retry.Sleep(t.Context(), 2*time.Second); err != nil {
+			t.Fatal(err)
+		}
 		c.Kill("tablet-" + old)
 		c.Kill("mysqld-" + old)
 		signal(t, c.Running()["gateway-1"], syscall.SIGCONT)
