@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.."
 root=$PWD
 
 # nfpm is not in tools/go.mod, so that its many dependencies do not affect the other tools.
-nfpm=${NFPM:-go run github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.2}
+nfpm=${NFPM:-go run github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.45.2}
 VERSION=$(sed -n 's/^const Version = "\(.*\)"$/\1/p' internal/base/version/version.go)
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
 export VERSION ARCH SOURCE_DATE_EPOCH
