@@ -69,6 +69,9 @@ func (s keyspaceService) CreateKeyspace(
 	if err := clusterversion.Create(ctx, s.Topo, upgrade.Own()); err != nil {
 		return nil, err
 	}
+	if err := s.schemas().PrepareForKeyspace(ctx, m.GetName()); err != nil {
+		return nil, err
+	}
 	err := s.Topo.CreateKeyspace(ctx, rec, missingShards(m, nil)...)
 	existed := errors.Is(err, topo.ErrExists)
 	if err != nil && !existed {

@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/storage"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -505,6 +506,14 @@ func (r *restore) canAcknowledge(rec *topov1.Keyspace, tablets map[string][]*top
 
 func (r *restore) createKeyspace(ctx context.Context, rec *topov1.Keyspace) error {
 	name := rec.GetName()
+	// The other keyspace may be down, and that must not prevent a restore.
+	const handOverTimeout = time.Minute
+	limited, cancel := context.WithTimeout(ctx, handOverTimeout)
+	defer cancel()
+	schemas := schema.Client{Topo: r.Topo, Agents: r.Agents, Log: r.Log}
+	if err := schemas.PrepareForKeyspace(limited, name); err != nil {
+		r.work.Note(name, err.Error()+"; `pelorus doctor` names those events")
+	}
 	err := r.Topo.CreateKeyspace(ctx, rec)
 	if errors.Is(err, topo.ErrExists) {
 		var existing *topov1.Keyspace

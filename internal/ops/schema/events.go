@@ -5,12 +5,14 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
@@ -135,6 +137,36 @@ func (c Client) HandNeighborsOver(ctx context.Context, before, after *vschema.Cl
 			c.Log.Warn("events_not_handed_over", "database", other.Name, "error", err)
 			return errcode.Refused("cannot spread database %s, because gateways could not take over the events of "+
 				"another database on its servers; see events_not_handed_over in the control node's log", database)
+		}
+	}
+	return nil
+}
+
+// PrepareForKeyspace hands over the events that could use a new keyspace. Only a cluster with one
+// keyspace has such events on its servers, so it does nothing in any other.
+func (c Client) PrepareForKeyspace(ctx context.Context, name string) error {
+	keyspaces, err := c.Topo.Keyspaces(ctx)
+	if err != nil || len(keyspaces) != 1 || keyspaces[0] == name {
+		return err
+	}
+	shardRecords, err := c.Topo.Shards(ctx, keyspaces[0])
+	hasHadPrimary := func(s *topov1.Shard) bool { return s.GetServing() && s.GetTerm() > 0 }
+	if err != nil || !slices.ContainsFunc(shardRecords, hasHadPrimary) {
+		return err
+	}
+	inputs, err := c.Topo.VSchemaInputs(ctx)
+	if err != nil {
+		return err
+	}
+	// EventFault ignores routing rules.
+	before, _ := vschema.NewCluster(inputs, "", 0)
+	inputs[name] = vschema.Input{}
+	after, _ := vschema.NewCluster(inputs, "", 0)
+	for _, db := range before.Databases() {
+		err := c.HandEventsOver(ctx, constraint.Schema{VSchema: before}, constraint.Schema{VSchema: after}, db.Name)
+		if err != nil {
+			return fmt.Errorf("before a second keyspace exists, gateways must take over the events of database %s "+
+				"that may use it: %w", db.Name, err)
 		}
 	}
 	return nil

@@ -57,6 +57,8 @@ type code struct {
 	recursive bool
 	// awayFromHome is the fault if the code does not run at the home, or nil; see requireHome.
 	awayFromHome *Fault
+	// namesSystemTable spares most code the search of checkMetadata.
+	namesSystemTable bool
 }
 
 func (c *checker) routine(db *vschema.Database, r *catalog.Routine) *Routine {
@@ -197,6 +199,7 @@ func (x *code) analyzeBody(body string) {
 		}
 	}
 	x.checkUserFunctions(body)
+	x.checkMetadata(body)
 	x.settleHome()
 	x.result.running = false
 	// The recursive call was skipped, so its arguments may select another shard.
@@ -215,6 +218,20 @@ func (x *code) checkUserFunctions(body string) {
 		x.fail(&Fault{
 			Reason: "on a server, " + function + "() would describe the gateway's connection instead of the client's",
 			Fix:    "pass the value in a variable",
+		})
+	}
+}
+
+// checkMetadata records a fault if code of a spread database may look for another database in
+// information_schema. Any shard may run it, and can lack a compact one.
+func (x *code) checkMetadata(body string) {
+	if !x.database.Sharded || !x.namesSystemTable {
+		return
+	}
+	if props.MayDescribeOtherDatabases(x.Catalog.Database(x.database.Name), []byte(body), x.mode) {
+		x.fail(&Fault{
+			Reason: "a server's information_schema lacks the databases of other servers",
+			Fix:    "add a condition such as TABLE_SCHEMA = DATABASE()",
 		})
 	}
 }
@@ -367,6 +384,7 @@ func (x *code) elsewhere(what string) *Fault {
 // the code may have no right to know.
 func (x *code) checkForeignTables(stmt parse.Statement) {
 	check := func(name parse.TableName) {
+		x.namesSystemTable = x.namesSystemTable || semantics.IsSystemSchema(name.Schema.Name)
 		if listsForeignKeys(name) {
 			x.fail(&Fault{
 				Reason: "a server's " + name.Name.Name + " lacks the foreign keys that gateways enforce",

@@ -122,6 +122,7 @@ func (e Env) Props() props.Env {
 			}
 			return ""
 		},
+		LacksDatabases: vschemas.LacksDatabases,
 		IsAtHomeOf: func(database, table, other string) bool {
 			db, otherDB := vschemas.Database(database), vschemas.Database(other)
 			if db == nil || otherDB == nil { // the server reports the unknown name

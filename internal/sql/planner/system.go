@@ -15,38 +15,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// schemaColumn returns the column of an information_schema table that contains the database name.
-// It returns "" for server-wide tables.
-func schemaColumn(table string) string {
-	switch strings.ToUpper(table) {
-	case "SCHEMATA", "SCHEMATA_EXTENSIONS":
-		return "SCHEMA_NAME"
-	case "TABLES", "COLUMNS", "STATISTICS", "VIEWS", "PARTITIONS", "COLUMN_PRIVILEGES", "TABLE_PRIVILEGES",
-		"SCHEMA_PRIVILEGES",
-		"TABLE_CONSTRAINTS", "KEY_COLUMN_USAGE", "TABLES_EXTENSIONS", "COLUMNS_EXTENSIONS", "ST_GEOMETRY_COLUMNS",
-		"VIEW_TABLE_USAGE", "VIEW_ROUTINE_USAGE", "TABLE_STATISTICS", "INDEX_STATISTICS", "PERIODS", "KEY_PERIOD_USAGE":
-		return "TABLE_SCHEMA"
-	case "REFERENTIAL_CONSTRAINTS", "CHECK_CONSTRAINTS", "TABLE_CONSTRAINTS_EXTENSIONS":
-		return "CONSTRAINT_SCHEMA"
-	case "TRIGGERS":
-		return "TRIGGER_SCHEMA"
-	case "EVENTS":
-		return "EVENT_SCHEMA"
-	case "ROUTINES":
-		return "ROUTINE_SCHEMA"
-	case "PARAMETERS":
-		return "SPECIFIC_SCHEMA"
-	case "SEQUENCES":
-		return "SEQUENCE_SCHEMA"
-	case "GEOMETRY_COLUMNS":
-		return "G_TABLE_SCHEMA"
-	}
-	return ""
-}
-
 // DescribesDatabases reports whether the planner restricts the rows that a query reads from a table
 // of information_schema to the databases that the user may see.
-func DescribesDatabases(table string) bool { return schemaColumn(table) != "" }
+func DescribesDatabases(table string) bool { return props.SchemaColumn(table) != "" }
 
 // databaseColumn returns the column of s that has the database name, or "" unless s is an
 // information_schema table with such a column.
@@ -55,7 +26,7 @@ func databaseColumn(s *semantics.Source) string {
 	if s.Kind != semantics.System || !strings.EqualFold(s.Schema, "information_schema") {
 		return ""
 	}
-	return schemaColumn(s.Ref.Table.Name.Name)
+	return props.SchemaColumn(s.Ref.Table.Name.Name)
 }
 
 // metadataTables returns the statement's information_schema tables that describe databases.

@@ -92,6 +92,9 @@ type Env struct {
 	// IsAtHomeOf, which may be nil, reports whether all rows of a table are on the home shard of
 	// the database other.
 	IsAtHomeOf func(database, table, other string) bool
+	// LacksDatabases, which may be nil, reports whether a server that has the database can lack
+	// another one of the cluster.
+	LacksDatabases func(database string) bool
 }
 
 // Class is a category of statements that a session handles in the same way.

@@ -157,6 +157,7 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 	if t.View != nil {
 		query := tokensOf(t.View.Definition, "", f.mode)
 		f.checkView(db, query)
+		f.checkMetadata(db, sourceOf(t.View.Definition, "", f.mode), query, nil)
 		f.noteDatabaseCall(query)
 		f.views++
 		f.scan(db, query, write, true)
@@ -227,6 +228,7 @@ func (f *finder) addStatement(db *catalog.Database, sql []byte, write, compound 
 		f.depth++
 		defer func() { f.depth-- }()
 		f.called = &source{sql, f.mode}
+		f.checkMetadata(db, *f.called, code, nil)
 		f.checkCode(*f.called, code, f.addSettings(code, nil))
 	}
 	f.scan(db, code, write, compound)
@@ -271,6 +273,7 @@ func (f *finder) addBody(db *catalog.Database, text, sqlMode string, params []ca
 	f.depth++
 	f.scan(db, code, writes, true)
 	f.depth--
+	f.checkMetadata(db, body, code, params)
 	f.checkCode(body, code, f.addSettings(code, params))
 }
 

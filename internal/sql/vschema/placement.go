@@ -154,3 +154,22 @@ func (db *Database) Hosts(other *Database) bool {
 	}
 	return db.HostsRowsOf(&Table{Database: other})
 }
+
+// LacksDatabases reports whether a shard that has the named database can lack another one. c may be
+// nil.
+func (c *Cluster) LacksDatabases(database string) bool {
+	if c == nil || c.Database(database) == nil {
+		return false
+	}
+	own := c.Database(database)
+	for _, other := range c.sorted {
+		switch {
+		case other.Keyspace != own.Keyspace:
+			return true
+		case other.Sharded:
+		case own.Sharded && len(own.Shards) > 1, !ShareShard(own, own.Home, other, other.Home):
+			return true
+		}
+	}
+	return false
+}

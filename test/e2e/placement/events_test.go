@@ -29,6 +29,36 @@ func TestEventHandOver(t *testing.T) {
 	}
 }
 
+// TestEventBeforeSecondKeyspace has an event name a database that a later keyspace brings. Its
+// server lacks that database, and its handler would hide that.
+func TestEventBeforeSecondKeyspace(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	const config = "{keyspaces: [{name: shop, shards: 1, replicas: 0}]}"
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			f := &fixture{Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config}), t: t}
+			f.use("shop")
+			f.exec("CREATE TABLE seen (id int AUTO_INCREMENT PRIMARY KEY, n int)",
+				"CREATE EVENT tick ON SCHEDULE EVERY 1 SECOND DO BEGIN DECLARE n int DEFAULT -1; "+
+					"DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; "+
+					"SELECT COUNT(*) INTO n FROM side.listed; INSERT INTO seen VALUES (NULL, n); END")
+			f.Pelorus("keyspace", "create", "side", "--shards=-")
+			f.Pelorus("local", "add-tablet", "side/-", "--dir", f.Dir)
+			f.WaitFor("a table in the new keyspace", func() error {
+				_, err := f.db.Exec("CREATE TABLE IF NOT EXISTS side.listed (id int PRIMARY KEY)")
+				return err
+			})
+			f.exec("INSERT INTO side.listed VALUES (1), (2)")
+			f.WaitFor("an execution that counts its rows", func() error {
+				if n := f.number(f.db, "SELECT COALESCE(MAX(n), -1) FROM seen"); n != 2 {
+					return fmt.Errorf("the greatest count is %d", n)
+				}
+				return nil
+			})
+		})
+	}
+}
+
 // awaitCounts waits for n more rows in shop.seen that meet a condition. Each row there must have
 // the number of all rows in shop.counted.
 func (f *fixture) awaitCounts(condition string, n int64) {
