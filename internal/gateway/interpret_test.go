@@ -20,6 +20,7 @@ func TestStoredCode(t *testing.T) {
 		t.Run("other databases", b.codeFromOtherDatabases)
 		t.Run("functions of a compact database", b.functionsOfCompactDatabase)
 		t.Run("another keyspace", b.codeOfOtherKeyspace)
+		t.Run("writes of metadata", b.writesOfMetadata)
 		t.Run("sequence of another database", b.sequenceOfOtherDatabase)
 		t.Run("repeated keys", b.codeOnRepeatedKeys)
 		t.Run("old snapshot", b.codeInOldSnapshot)

@@ -141,6 +141,46 @@ func (b *fixture) codeOfOtherKeyspace(t *testing.T) {
 		"INSERT INTO copied VALUES (1, 0), (4, 0)", "SELECT SUM(n) FROM copied => 10")
 }
 
+// writesOfMetadata has each kind of write read information_schema for a database that the server of
+// its table lacks.
+func (b *fixture) writesOfMetadata(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	const (
+		tables = " FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'described'"
+		count  = "(SELECT COUNT(*)" + tables + ")"
+		sum    = "SELECT SUM(n) FROM $t => "
+	)
+	b.addDatabase(t, "described", "main", 0x10, `{"sharded": false}`)
+	b.addDatabase(t, "lister", "code", 0x90, `{"sharded": false}`)
+	expectAll(t, connect(t, b.addr, "described"), "CREATE TABLE a (id int PRIMARY KEY)", "CREATE TABLE b LIKE a")
+	for i, c := range []struct{ database, placement string }{{"lister", ""}, {"code", ""}, {"code", " SHARD BY (id)"}} {
+		conn := connect(t, b.addr, c.database)
+		for _, step := range []string{
+			"CREATE TABLE $t (id int PRIMARY KEY, n int, name varchar(64) COLLATE utf8mb3_bin)" + c.placement,
+			"INSERT INTO $t SELECT 4, COUNT(*), 'a'" + tables, sum + "2",
+			"INSERT INTO $t VALUES (1, " + count + ", 'b')", sum + "4",
+			"INSERT INTO $t SET id = 6, name = 'gone', n = " + count, sum + "6",
+			"UPDATE $t SET n = n + " + count + " WHERE id = 4", sum + "8",
+			"UPDATE $t SET n = n + " + count, sum + "14",
+			"DELETE FROM $t WHERE name NOT IN (SELECT TABLE_NAME COLLATE utf8mb3_bin" + tables + ")", sum + "10",
+			"UPDATE $t JOIN information_schema.TABLES i ON i.TABLE_NAME COLLATE utf8mb3_bin = name " +
+				"SET n = 1 WHERE TABLE_SCHEMA = 'described'", sum + "2",
+			"INSERT INTO $t VALUES (4, 0, '') ON DUPLICATE KEY UPDATE n = " + count, sum + "3",
+			"REPLACE INTO $t SELECT id, " + count + ", name FROM $t", sum + "4",
+			"SET @n = " + count, "SELECT @n => 2", "DO @m := " + count, "SELECT @m => 2",
+			"CREATE PROCEDURE $t_fill() INSERT INTO $t SELECT 8, COUNT(*), ''" + tables, "CALL $t_fill()", sum + "6",
+			"CREATE PROCEDURE $t_echo(x int) SET @x = x", "1235 CALL $t_echo(" + count + ")",
+			"CREATE TABLE $t_copy SELECT TABLE_NAME" + tables, "SELECT COUNT(*) FROM $t_copy => 2",
+			"CREATE TEMPORARY TABLE $t_brief SELECT TABLE_NAME" + tables, "SELECT COUNT(*) FROM $t_brief => 2",
+			"INSERT INTO $t_brief SELECT TABLE_NAME" + tables, "SELECT COUNT(*) FROM $t_brief => 4",
+		} {
+			expectAll(t, conn, strings.ReplaceAll(step, "$t", fmt.Sprint("listing", i)))
+		}
+	}
+	b.file = "9\n"
+	expectAll(t, b.dialWithLocalFile(t, b.addr, "lister"), "1235 "+loadSQL("listing0", "(id) SET n = "+count))
+}
+
 // sequenceOfOtherDatabase uses a sequence from a database with another home. The copy of the
 // sequence there would start at 1 again, so each use must continue the count or be refused.
 func (b *fixture) sequenceOfOtherDatabase(t *testing.T) {

@@ -66,15 +66,17 @@ func TestCodeAtHome(t *testing.T) {
 func TestEventLeavesDatabase(t *testing.T) {
 	s := after(homeSchema(t, ""), "shop", []string{
 		"CREATE PROCEDURE dyn() EXECUTE s", "CREATE PROCEDURE afar() CALL other.p()",
+		"CREATE VIEW listed AS SELECT table_name FROM information_schema.tables",
 		"CREATE TRIGGER g AFTER INSERT ON u2 FOR EACH ROW DELETE FROM other.t",
 	})
 	for body, want := range map[string]bool{
 		"DELETE x FROM shop.u x WHERE x.id = 1":                  false,
 		"SELECT COUNT(*) INTO @n FROM information_schema.tables": true,
-		"CALL dyn()":                   true,
-		"CALL afar()":                  true,
-		"SET @n = other.f()":           true,
-		"INSERT INTO u2 VALUES (1, 1)": true,
+		"SELECT COUNT(*) INTO @n FROM listed":                    true,
+		"CALL dyn()":                                             true,
+		"CALL afar()":                                            true,
+		"SET @n = other.f()":                                     true,
+		"INSERT INTO u2 VALUES (1, 1)":                           true,
 	} {
 		if got := s.EventLeavesDatabase("shop", &catalog.Routine{Kind: catalog.Event, Body: body}); got != want {
 			t.Errorf("%s: got %t", body, got)

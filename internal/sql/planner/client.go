@@ -13,7 +13,12 @@ import (
 // construct. It is for plans that do not come from Build.
 func CheckGatewayOnly(p *plan.Plan, src []byte, stmt parse.Statement, env plan.Env) error {
 	b := newBuilder(src, nil, env)
-	return b.checkGatewayOnly(env.Props().Derive(b.describe(p, stmt)).GatewayOnly, stmt)
+	return b.meter.Run(func() error {
+		if b.lacksMetadata(stmt) {
+			return refuseMetadataIn("LOAD DATA")
+		}
+		return b.checkGatewayOnly(env.Props().Derive(b.describe(p, stmt)).GatewayOnly, stmt)
+	})
 }
 
 func (b *builder) checkGatewayOnly(found props.GatewayOnly, stmt parse.Statement) error {

@@ -38,8 +38,9 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 	readsTemporary := slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool {
 		return s.Kind == semantics.Pinned && s.Open
 	})
-	lacksTable := readsOtherDatabase || readsTemporary && !x.Temporary
-	homeMayRun := !database.Sharded && !a.callsGatewayFunction(database)
+	lacksRows := readsOtherDatabase || b.root().gathersMetadata
+	lacksTable := lacksRows || readsTemporary && !x.Temporary
+	homeMayRun := !database.Sharded && !b.root().gathersMetadata && !a.callsGatewayFunction(database)
 	if !lacksTable {
 		// With LIMIT 0, there are no rows to put on the right shards.
 		fillsTemporaryAtHome := database.Sharded && x.Temporary && a.runsAtHome(database)

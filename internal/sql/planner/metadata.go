@@ -1,11 +1,14 @@
 package planner
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -28,18 +31,13 @@ const (
 
 // schemaRoleOf returns the role of a column of s, which may be any source.
 func schemaRoleOf(s *semantics.Source, column string) schemaRole {
-	own := databaseColumn(s)
-	if own == "" {
+	if databaseColumn(s) == "" {
 		return noSchema
 	}
-	if strings.EqualFold(column, own) {
+	if props.NamesOwnSchema(s.Ref.Table.Name.Name, column) {
 		return ownSchema
 	}
 	switch strings.ToUpper(s.Ref.Table.Name.Name + "." + column) {
-	case "KEY_COLUMN_USAGE.CONSTRAINT_SCHEMA", "TABLE_CONSTRAINTS.CONSTRAINT_SCHEMA", "STATISTICS.INDEX_SCHEMA",
-		"TRIGGERS.EVENT_OBJECT_SCHEMA", "VIEW_TABLE_USAGE.VIEW_SCHEMA", "GEOMETRY_COLUMNS.F_TABLE_SCHEMA",
-		"KEY_PERIOD_USAGE.CONSTRAINT_SCHEMA":
-		return ownSchema
 	case "KEY_COLUMN_USAGE.REFERENCED_TABLE_SCHEMA", "REFERENTIAL_CONSTRAINTS.UNIQUE_CONSTRAINT_SCHEMA":
 		return parentSchema
 	}
@@ -97,6 +95,71 @@ func (a *analysis) neededDatabases() metadataDatabases {
 		}
 	}
 	return needed
+}
+
+// lacksMetadata reports whether stmt is a write or a CALL that reads information_schema for a
+// database which the shards of its tables or its procedure may lack. Those cannot run it as it is.
+func (b *builder) lacksMetadata(stmt parse.Statement) bool {
+	body := props.Body(stmt)
+	var databases []*vschema.Database
+	switch x := body.(type) {
+	case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt, *parse.LoadDataStmt:
+	case *parse.CallStmt:
+		databases = append(databases, b.database(cmp.Or(x.Name.Schema.Name, b.env.Database)))
+	case *parse.DDLStmt:
+		if x.Object != "TABLE" || x.Query == nil {
+			return false
+		}
+		body = x.Query
+		databases = append(databases, b.database(cmp.Or(x.Tables[0].Schema.Name, b.env.Database)))
+	default:
+		return false
+	}
+	if b.env.ForcedShard != "" || b.env.VSchema == nil || !b.namesMetadata(bindable(body)) {
+		return false
+	}
+	reader := *b // the plan of DDL must not get the query's tables
+	reader.seen = nil
+	a, err := reader.analyze(bindable(body))
+	if err != nil { // the usual planning reports it
+		return false
+	}
+	for _, s := range a.Sources {
+		if s.Table != nil {
+			databases = append(databases, s.Table.Database)
+		}
+	}
+	b.root().private = true // another user may see other databases
+	for _, name := range a.neededDatabases().all() {
+		mayLack := func(db *vschema.Database) bool { return db != nil && db.MayLack(b.database(name)) }
+		if slices.ContainsFunc(databases, mayLack) {
+			return true
+		}
+	}
+	return false
+}
+
+// refuseMetadataIn returns the error for a statement that lacksMetadata, and cannot be gathered.
+func refuseMetadataIn(verb string) error {
+	return errcode.New(errcode.Unsupported, "in "+verb+", a subquery on information_schema that needs other servers",
+		"assign it to a variable first")
+}
+
+// namesMetadata spares most writes a second analysis.
+func (b *builder) namesMetadata(stmt parse.Statement) (found bool) {
+	check := func(name parse.TableName) {
+		found = found || strings.EqualFold(cmp.Or(name.Schema.Name, b.env.Database), "information_schema")
+	}
+	parse.Walk(stmt, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.TableRef:
+			check(x.Table)
+		case *parse.TableStmt:
+			check(x.Table)
+		}
+		return !found
+	})
+	return found
 }
 
 // narrower removes the databases whose rows cannot satisfy the conditions.

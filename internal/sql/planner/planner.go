@@ -49,6 +49,12 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	if p, err := b.interpretAbsentFunctions(stmt); p != nil || err != nil {
 		return p, err
 	}
+	if b.lacksMetadata(stmt) {
+		if _, isCall := props.Body(stmt).(*parse.CallStmt); isCall {
+			return nil, refuseMetadataIn("CALL")
+		}
+		b.root().gathersMetadata = true
+	}
 	p, err := b.statement(stmt)
 	if err != nil {
 		return b.interpretRoutines(stmt, err)

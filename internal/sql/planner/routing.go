@@ -30,6 +30,9 @@ func (r *routing) byUniqueValue() bool {
 
 // route returns the target shards, or nil if they cannot run the statement independently.
 func (a *analysis) route() *routing {
+	if a.b.root().gathersMetadata && len(a.metadataTables()) > 0 {
+		return nil
+	}
 	// One shard can run any clause. Several shards can run the statement only if no join or
 	// subquery crosses them, and the caller must still combine their results.
 	if target := a.SingleShard(a.Sources); target != nil {

@@ -1,7 +1,6 @@
 package props
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -40,6 +39,18 @@ func SchemaColumn(table string) string {
 		return "G_TABLE_SCHEMA"
 	}
 	return ""
+}
+
+// NamesOwnSchema reports whether a column of a table of information_schema has the database of the
+// object that its row describes. Some tables have that in a second column besides SchemaColumn.
+func NamesOwnSchema(table, column string) bool {
+	switch strings.ToUpper(table + "." + column) {
+	case "KEY_COLUMN_USAGE.CONSTRAINT_SCHEMA", "TABLE_CONSTRAINTS.CONSTRAINT_SCHEMA", "STATISTICS.INDEX_SCHEMA",
+		"TRIGGERS.EVENT_OBJECT_SCHEMA", "VIEW_TABLE_USAGE.VIEW_SCHEMA", "GEOMETRY_COLUMNS.F_TABLE_SCHEMA",
+		"KEY_PERIOD_USAGE.CONSTRAINT_SCHEMA":
+		return true
+	}
+	return strings.EqualFold(column, SchemaColumn(table))
 }
 
 // MayDescribeOtherDatabases reports whether a view or stored code of db may read rows of
@@ -144,7 +155,7 @@ type metadataQuery struct {
 
 // metadataTable is a table of information_schema in a FROM clause.
 type metadataTable struct {
-	alias, schemaColumn string
+	*parse.TableRef
 	// conditions hold for each of its rows that contributes to the result.
 	conditions []parse.Expr
 	// isLimited is true once those rows are known to describe the query's own database.
@@ -171,10 +182,8 @@ func (q *metadataQuery) addTables(from parse.TableExpr, conditions []parse.Expr)
 		q.addTables(x.Left, left)
 		q.addTables(x.Right, right)
 	case *parse.TableRef:
-		column := SchemaColumn(x.Table.Name.Name)
-		if column != "" && strings.EqualFold(x.Table.Schema.Name, "information_schema") {
-			alias := cmp.Or(x.Alias.Name, x.Table.Name.Name)
-			q.tables = append(q.tables, &metadataTable{alias: alias, schemaColumn: column, conditions: conditions})
+		if SchemaColumn(x.Table.Name.Name) != "" && strings.EqualFold(x.Table.Schema.Name, "information_schema") {
+			q.tables = append(q.tables, &metadataTable{TableRef: x, conditions: conditions})
 		}
 	}
 }
@@ -193,13 +202,17 @@ func (q *metadataQuery) limits(t *metadataTable) func(parse.Expr) bool {
 
 func (q *metadataQuery) isSchemaColumn(t *metadataTable, e parse.Expr) bool {
 	column, isColumn := semantics.Unparen(e).(*parse.ColumnRef)
-	if !isColumn || !strings.EqualFold(column.Name.Name, t.schemaColumn) {
+	if !isColumn || !NamesOwnSchema(t.Table.Name.Name, column.Name.Name) {
 		return false
 	}
-	if column.Table.Name.Name == "" {
+	switch qualifier := column.Table.Name.Name; {
+	case qualifier == "":
 		return !slices.Contains(q.variables, strings.ToLower(column.Name.Name))
+	case t.Alias.Name != "":
+		return qualifier == t.Alias.Name
+	default: // only the tables' own names ignore the letter case
+		return strings.EqualFold(qualifier, t.Table.Name.Name)
 	}
-	return strings.EqualFold(column.Table.Name.Name, t.alias)
 }
 
 // isOwnName reports whether e is known to be the name of the query's own database.
@@ -218,11 +231,12 @@ func (q *metadataQuery) isOwnName(e parse.Expr) bool {
 // in information_schema for a database which its server lacks.
 func (f *finder) checkMetadata(db *catalog.Database, text source, code parse.Cursor, params []catalog.Param) {
 	// The gateway judges dynamic SQL by the caller's privileges.
-	if db == nil || f.env.LacksDatabases == nil || f.scansLiterals {
+	if db == nil || f.scansLiterals || !text.mayDescribeOthers(db, code, params) {
 		return
 	}
-	if text.mayDescribeOthers(db, code, params) && f.env.LacksDatabases(db.Name) {
+	f.mayUseAnyDatabase = true
+	if f.env.LacksDatabases != nil && f.env.LacksDatabases(db.Name) {
 		f.needGateway("a view or stored code that may read information_schema for the databases of other servers",
-			"add a condition such as TABLE_SCHEMA = DATABASE() to its WHERE, or move the query into a procedure")
+			"compare TABLE_SCHEMA with the name of its own database, or move the query into a procedure")
 	}
 }

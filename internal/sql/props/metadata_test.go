@@ -20,6 +20,7 @@ func TestMayDescribeOtherDatabases(t *testing.T) {
 		"IF EXISTS (SELECT 1 FROM (SELECT 1) d, $.VIEWS v WHERE v.table_schema = SCHEMA()) THEN DO 1; END IF",
 		join + "c.table_schema = t.table_schema WHERE c.table_schema = 'shop'",
 		left + "c.table_schema = t.table_schema WHERE t.table_schema = 'shop'",
+		"SELECT 1 FROM $.KEY_COLUMN_USAGE WHERE constraint_schema = DATABASE()",
 		"SELECT 1 FROM $.PROCESSLIST",
 	}
 	unlimited := []string{
@@ -33,6 +34,7 @@ func TestMayDescribeOtherDatabases(t *testing.T) {
 		"SELECT 1 FROM $.TABLES WHERE table_schema = 'shop' AND EXISTS (SELECT 1 FROM $.VIEWS)",
 		"SELECT 1 FROM $.TABLES WHERE table_schema = 'shop' AND EXISTS (TABLE $.VIEWS)",
 		"BEGIN DECLARE n, table_schema text; SELECT 1 FROM $.TABLES WHERE table_schema = 'shop'; END",
+		"SELECT 1 FROM $.TABLES t, $.TABLES T WHERE t.table_schema = 'shop'",
 		"UPDATE t, $.TABLES SET n = 1",
 		join + "c.table_name = t.table_name WHERE t.table_schema = 'shop'",
 		left + "c.table_schema = 'shop' AND t.table_schema = 'shop'",

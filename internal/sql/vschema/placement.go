@@ -3,6 +3,7 @@ package vschema
 import (
 	"bytes"
 	"encoding/hex"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
@@ -161,15 +162,18 @@ func (c *Cluster) LacksDatabases(database string) bool {
 	if c == nil || c.Database(database) == nil {
 		return false
 	}
-	own := c.Database(database)
-	for _, other := range c.sorted {
-		switch {
-		case other.Keyspace != own.Keyspace:
-			return true
-		case other.Sharded:
-		case own.Sharded && len(own.Shards) > 1, !ShareShard(own, own.Home, other, other.Home):
-			return true
-		}
+	return slices.ContainsFunc(c.sorted, c.Database(database).MayLack)
+}
+
+// MayLack reports whether some shard that has db lacks other.
+func (db *Database) MayLack(other *Database) bool {
+	switch {
+	case other.Keyspace != db.Keyspace:
+		return true
+	case other.Sharded:
+		return false
+	case db.Sharded:
+		return len(db.Shards) > 1
 	}
-	return false
+	return !ShareShard(db, db.Home, other, other.Home)
 }
