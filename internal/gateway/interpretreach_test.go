@@ -173,6 +173,15 @@ func (b *fixture) writesOfMetadata(t *testing.T) {
 			"CREATE TABLE $t_copy SELECT TABLE_NAME" + tables, "SELECT COUNT(*) FROM $t_copy => 2",
 			"CREATE TEMPORARY TABLE $t_brief SELECT TABLE_NAME" + tables, "SELECT COUNT(*) FROM $t_brief => 2",
 			"INSERT INTO $t_brief SELECT TABLE_NAME" + tables, "SELECT COUNT(*) FROM $t_brief => 4",
+			"CREATE TEMPORARY TABLE $t_keyed (id int PRIMARY KEY, n int)", "INSERT INTO $t_keyed VALUES (1, 0)",
+			"UPDATE $t_keyed SET n = " + count, "SELECT n FROM $t_keyed => 2",
+			"DELETE FROM $t_keyed WHERE n = (SELECT COUNT(*) + 2 FROM described.a)",
+			"SELECT COUNT(*) FROM $t_keyed => 0",
+			"SET @d = DATABASE()",
+			"UPDATE $t SET n = (SELECT COUNT(*) FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = @d)", sum + "3",
+			"UPDATE $t SET n = (SELECT COUNT(*) FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = '_pelorus')",
+			sum + "0",
+			"1235 SHOW TABLES WHERE " + count,
 		} {
 			expectAll(t, conn, strings.ReplaceAll(step, "$t", fmt.Sprint("listing", i)))
 		}

@@ -35,7 +35,9 @@ func unfencedOf(p *plan.Plan) unfencedTables {
 		if db == nil || len(db.Shards) == 0 || constraint.NeedsDefinitions(db, table) {
 			continue
 		}
-		if def := p.Env.Catalog.Table(database, table); def != nil { // it lacks temporary tables
+		// Only its session can alter a temporary table, and no other connection would see it.
+		known := p.Env.Catalog.Database(database)
+		if def := known.Table(table); def != nil && !known.IsTemporary(table) {
 			shard := exec.ShardRef{Database: database, Shard: db.Shards[0].Name}
 			u.tables = append(u.tables, unfencedTable{shard, def})
 		}

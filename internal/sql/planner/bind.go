@@ -35,7 +35,7 @@ type builder struct {
 	private          bool              // the plan depends on Env.Visible, Privileges or Temporary
 	readsMetadata    bool              // see plan.Plan
 	sizes            *plan.SizeRequest // see plan.Plan
-	gathersMetadata  bool              // the result of lacksMetadata
+	gathersMetadata  bool              // see checkMetadataUse
 	sizeColumns      []string          // the columns of information_schema.TABLES that need sizes
 	meansTemporary   map[string]bool   // by name of a temporary table; see noteTemporary
 	keptCalls        []*parse.FuncCall // the calls of stored functions that a Modify leaves to the shards

@@ -14,8 +14,8 @@ import (
 func CheckGatewayOnly(p *plan.Plan, src []byte, stmt parse.Statement, env plan.Env) error {
 	b := newBuilder(src, nil, env)
 	return b.meter.Run(func() error {
-		if b.lacksMetadata(stmt) {
-			return refuseMetadataIn("LOAD DATA")
+		if err := b.checkMetadataUse(stmt); err != nil {
+			return err
 		}
 		return b.checkGatewayOnly(env.Props().Derive(b.describe(p, stmt)).GatewayOnly, stmt)
 	})

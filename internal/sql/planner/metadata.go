@@ -97,58 +97,89 @@ func (a *analysis) neededDatabases() metadataDatabases {
 	return needed
 }
 
-// lacksMetadata reports whether stmt is a write or a CALL that reads information_schema for a
-// database which the shards of its tables or its procedure may lack. Those cannot run it as it is.
-func (b *builder) lacksMetadata(stmt parse.Statement) bool {
-	body := props.Body(stmt)
-	var databases []*vschema.Database
-	switch x := body.(type) {
-	case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt, *parse.LoadDataStmt:
-	case *parse.CallStmt:
-		databases = append(databases, b.database(cmp.Or(x.Name.Schema.Name, b.env.Database)))
+// checkMetadataUse prepares for a statement that is no query, but reads information_schema. Its
+// shard may lack some databases, and shows what routeSystem hides from a query. A write then gets
+// those rows from a gather. The others cannot, and are refused if a database would be missing.
+func (b *builder) checkMetadataUse(stmt parse.Statement) error {
+	reader, database, verb := props.Body(stmt), "", ""
+	switch x := reader.(type) {
+	case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
 	case *parse.DDLStmt:
 		if x.Object != "TABLE" || x.Query == nil {
-			return false
+			return nil
 		}
-		body = x.Query
-		databases = append(databases, b.database(cmp.Or(x.Tables[0].Schema.Name, b.env.Database)))
+		reader, database = x.Query, cmp.Or(x.Tables[0].Schema.Name, b.env.Database)
+	case *parse.LoadDataStmt:
+		reader, verb = insertOf(x), "LOAD DATA"
+	case *parse.CallStmt:
+		reader, database, verb = bindable(x), cmp.Or(x.Name.Schema.Name, b.env.Database), "CALL"
+	case *parse.ShowStmt:
+		// The binder does not know the columns of SHOW, and so any database may matter.
+		lacksAny := b.env.VSchema.LacksDatabases(cmp.Or(x.DB.Name, x.Table.Schema.Name, b.env.Database))
+		if b.namesMetadata(x) && (lacksAny || b.env.Database == "") {
+			return refuseMetadataIn("SHOW")
+		}
+		return nil
 	default:
-		return false
+		return nil
 	}
-	if b.env.ForcedShard != "" || b.env.VSchema == nil || !b.namesMetadata(bindable(body)) {
-		return false
+	if !b.namesMetadata(reader) {
+		return nil
 	}
-	reader := *b // the plan of DDL must not get the query's tables
-	reader.seen = nil
-	a, err := reader.analyze(bindable(body))
+	b.root().private = true // another user may see other databases
+	binder := *b            // the plan of DDL must not get the query's tables
+	binder.seen = nil
+	a, err := binder.analyze(reader)
 	if err != nil { // the usual planning reports it
-		return false
+		return nil
 	}
+	switch lacks := a.mayLackMetadata(b.database(database)); {
+	case verb == "":
+		b.root().gathersMetadata = lacks || !a.showsMetadataAsIs()
+	case lacks:
+		return refuseMetadataIn(verb)
+	}
+	return nil
+}
+
+// mayLackMetadata reports whether the statement reads information_schema for a database that a
+// shard of its tables, or of the database own, may lack. own may be nil.
+func (a *analysis) mayLackMetadata(own *vschema.Database) bool {
+	databases := []*vschema.Database{own}
 	for _, s := range a.Sources {
 		if s.Table != nil {
 			databases = append(databases, s.Table.Database)
 		}
 	}
-	b.root().private = true // another user may see other databases
-	for _, name := range a.neededDatabases().all() {
-		mayLack := func(db *vschema.Database) bool { return db != nil && db.MayLack(b.database(name)) }
-		if slices.ContainsFunc(databases, mayLack) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(a.neededDatabases().all(), func(needed string) bool {
+		mayLack := func(db *vschema.Database) bool { return db != nil && db.MayLack(a.b.database(needed)) }
+		return slices.ContainsFunc(databases, mayLack)
+	})
 }
 
-// refuseMetadataIn returns the error for a statement that lacksMetadata, and cannot be gathered.
+// showsMetadataAsIs reports whether routeSystem would leave the statement's tables of
+// information_schema unedited.
+func (a *analysis) showsMetadataAsIs() bool {
+	tables := a.metadataTables()
+	database := a.onlyDatabase(tables)
+	return database != "" && all(tables, func(s *semantics.Source) bool { return a.b.staysAsIs(s, database) })
+}
+
+// refuseMetadataIn returns the error for a statement that cannot be gathered.
 func refuseMetadataIn(verb string) error {
 	return errcode.New(errcode.Unsupported, "in "+verb+", a subquery on information_schema that needs other servers",
 		"assign it to a variable first")
 }
 
-// namesMetadata spares most writes a second analysis.
+// namesMetadata reports whether a routed statement names a table of information_schema that
+// describes databases.
 func (b *builder) namesMetadata(stmt parse.Statement) (found bool) {
+	if b.env.ForcedShard != "" || b.env.VSchema == nil {
+		return false
+	}
 	check := func(name parse.TableName) {
-		found = found || strings.EqualFold(cmp.Or(name.Schema.Name, b.env.Database), "information_schema")
+		isMetadata := strings.EqualFold(cmp.Or(name.Schema.Name, b.env.Database), "information_schema")
+		found = found || isMetadata && DescribesDatabases(name.Name.Name)
 	}
 	parse.Walk(stmt, func(n parse.Node) bool {
 		switch x := n.(type) {

@@ -49,11 +49,8 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	if p, err := b.interpretAbsentFunctions(stmt); p != nil || err != nil {
 		return p, err
 	}
-	if b.lacksMetadata(stmt) {
-		if _, isCall := props.Body(stmt).(*parse.CallStmt); isCall {
-			return nil, refuseMetadataIn("CALL")
-		}
-		b.root().gathersMetadata = true
+	if err := b.checkMetadataUse(stmt); err != nil {
+		return nil, err
 	}
 	p, err := b.statement(stmt)
 	if err != nil {

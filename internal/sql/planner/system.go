@@ -52,10 +52,7 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 			shards = &routing{fast: a.b.anyShard(database), reason: "the condition names the keyspace"}
 		}
 		names := []string{database}
-		staysAsIs := func(s *semantics.Source) bool {
-			changesValues := a.b.metadataColumns(s) != "*" && !resistsFilter(s)
-			return !changesValues && a.b.wrappedBodyOf(s) == nil && len(a.b.remoteKeysIn(s, names)) == 0
-		}
+		staysAsIs := func(s *semantics.Source) bool { return a.b.staysAsIs(s, database) }
 		switch edited := slices.DeleteFunc(tables, staysAsIs); {
 		case len(edited) == 0:
 			return shards, a.qualify()
@@ -96,6 +93,13 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 		return nil, nil
 	}
 	return shards, a.filterMetadata(tables, databases, names)
+}
+
+// staysAsIs reports whether a server's rows about one database in s, a table of information_schema,
+// are those that clients must see.
+func (b *builder) staysAsIs(s *semantics.Source, database string) bool {
+	changesValues := b.metadataColumns(s) != "*" && !resistsFilter(s)
+	return !changesValues && b.wrappedBodyOf(s) == nil && len(b.remoteKeysIn(s, []string{database})) == 0
 }
 
 // resistsFilter reports whether no edit of the statement can replace a table with a derived one.
