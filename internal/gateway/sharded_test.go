@@ -472,7 +472,9 @@ func (b *fixture) setStatement(t *testing.T) {
 		expect(t, c, "SET STATEMENT max_statement_time = 5 FOR SELECT COUNT(*) FROM sbtest1", "6")
 		expect(t, c, "SET STATEMENT max_statement_time = 5 FOR INSERT INTO sbtest1 (id, v) VALUES (8, 8)", "")
 		expect(t, c, "DELETE FROM sbtest1 WHERE id = 8", "")
-		expect(t, c, "BEGIN NOT ATOMIC EXECUTE IMMEDIATE 'DELETE FROM sbtest1'; END", "error 1235")
+		// The gateway runs this block, so its dynamic SQL reaches both shards.
+		expect(t, c, "BEGIN NOT ATOMIC EXECUTE IMMEDIATE 'SELECT COUNT(*) INTO @n FROM sbtest1'; END", "")
+		expect(t, c, "SELECT @n", "6")
 	}
 	expect(t, c, "SELECT 1", "1")
 }

@@ -67,6 +67,8 @@ type Generator struct {
 	planned []string
 	// typed has the user variables to which the script has assigned a literal other than NULL.
 	typed []string
+	// mayHaveParents is true once a statement has had a foreign key.
+	mayHaveParents bool
 }
 
 // New returns a generator whose script starts by creating and filling some tables.

@@ -2,6 +2,7 @@ package ddlgen
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
@@ -45,7 +46,7 @@ func (g *Generator) createTable() string {
 	}
 	t := g.fresh()
 	if g.chance(25) {
-		return g.create(t, false) + " LIKE " + g.name(g.existing())
+		return g.create(t, false) + " LIKE " + g.name(g.existing()) + g.markIfTaken(t)
 	}
 	elements := []string{"id INT PRIMARY KEY", "k INT" + g.maybe(20, " DEFAULT 4"), "s " + g.columnType()}
 	if g.chance(25) {
@@ -58,6 +59,7 @@ func (g *Generator) createTable() string {
 }
 
 func (g *Generator) foreignKey(column string) string {
+	g.mayHaveParents = true
 	return fmt.Sprintf("%sFOREIGN KEY (%s) REFERENCES %s (id)%s", g.maybe(50, "CONSTRAINT "+g.pick("fk1 ", "fk2 ")),
 		column, g.existing(), g.pick("", " ON DELETE CASCADE", " ON DELETE SET NULL"))
 }
@@ -65,7 +67,11 @@ func (g *Generator) foreignKey(column string) string {
 func (g *Generator) createFromQuery() string {
 	t, from, other := g.fresh(), g.existing(), g.existing()
 	temporary := g.chance(25)
-	list := "a.id, " + g.pick("a."+g.column(from)+" AS k", "a."+g.column(from)+" + 1 AS k", "10 DIV (a.id - 4) AS k") +
+	quotient := "10 DIV (a.id - 4) AS k"
+	if g.mariaDB && temporary { // after an error there, MariaDB silently rolls the transaction back
+		quotient = "10 DIV a.id AS k"
+	}
+	list := "a.id, " + g.pick("a."+g.column(from)+" AS k", "a."+g.column(from)+" + 1 AS k", quotient) +
 		g.maybe(40, ", "+g.columnValue()+" AS s")
 	query := "SELECT " + list + " FROM " + g.name(from) + " AS a"
 	switch g.random.IntN(4) {
@@ -78,7 +84,16 @@ func (g *Generator) createFromQuery() string {
 	if !temporary {
 		placement = g.placement(t)
 	}
-	return g.create(t, temporary) + " (PRIMARY KEY (id))" + placement + " AS " + query
+	return g.create(t, temporary) + " (PRIMARY KEY (id))" + placement + " AS " + query + g.markIfTaken(t)
+}
+
+// markIfTaken returns the mark for a statement that creates t from another table, if it has two
+// faults when that table is missing. A gateway looks at the source first, and MariaDB at the name.
+func (g *Generator) markIfTaken(t Table) string {
+	if g.state.Columns[t] == nil {
+		return ""
+	}
+	return " " + script.AnyViolation
 }
 
 func (g *Generator) alterTable() string { return g.alter(g.existing()) }
@@ -89,10 +104,16 @@ func (g *Generator) alter(t Table) string {
 		return fmt.Sprintf("CREATE %sINDEX %s ON %s (%s)",
 			g.maybe(50, "UNIQUE "), g.pick("i1", "uk"), g.name(t), column)
 	}
+	// MariaDB lets CREATE TABLE ... SELECT read a virtual column that divides by zero. A gateway
+	// that gathers the rows reports the error.
+	faultyKind := g.pick("VIRTUAL", "STORED")
+	if g.mariaDB {
+		faultyKind = "STORED"
+	}
 	clause := func() string {
 		return g.pick(
 			"ADD "+added+" "+g.columnType()+g.maybe(50, " DEFAULT 3")+g.maybe(20, " FIRST"),
-			"ADD "+added+" INT AS (10 DIV (id - 4)) "+g.pick("VIRTUAL", "STORED"),
+			"ADD "+added+" INT AS (10 DIV (id - 4)) "+faultyKind,
 			"ADD "+added+" INT AS (id + 1) "+g.pick("VIRTUAL", "STORED"),
 			"DROP COLUMN "+column,
 			"RENAME COLUMN "+column+" TO "+added,
@@ -115,7 +136,9 @@ func (g *Generator) alter(t Table) string {
 
 func (g *Generator) dropTable() string {
 	names, ifExists := g.name(g.existing()), g.maybe(40, "IF EXISTS ")
-	if g.chance(35) {
+	// If one table is a parent, MariaDB drops the others before it fails. A gateway may drop none.
+	mayDropPart := g.mariaDB && g.mayHaveParents
+	if g.chance(35) && !mayDropPart {
 		names += ", " + g.name(g.anyTable())
 		// If one table is missing, MariaDB drops the others. A gateway drops none, as MySQL does.
 		if g.mariaDB {
@@ -148,8 +171,13 @@ func (g *Generator) view() string {
 	if g.chance(25) {
 		return "DROP VIEW " + g.maybe(50, "IF EXISTS ") + g.name(view)
 	}
-	return fmt.Sprintf("CREATE %sVIEW %s AS SELECT id, %s FROM %s WHERE id > 1",
+	text := fmt.Sprintf("CREATE %sVIEW %s AS SELECT id, %s FROM %s WHERE id > 1",
 		g.maybe(70, "OR REPLACE "), g.name(view), g.column(t), g.name(t))
+	// The statement is not allowed under LOCK TABLES, and its table may not be locked either.
+	if isLocked := slices.Contains(g.planned, "UNLOCK TABLES"); isLocked {
+		text += " " + script.AnyViolation
+	}
+	return text
 }
 
 func (g *Generator) trigger() string {

@@ -13,8 +13,9 @@ DROP TABLE t2
 UNLOCK TABLES
 # MariaDB drops a table although the statement fails. All shards must follow.
 DROP TABLE t3, t2
-CREATE TABLE t2 (id INT PRIMARY KEY)
-CREATE TABLE t3 (id INT PRIMARY KEY, CONSTRAINT fk3 FOREIGN KEY (id) REFERENCES t2 (id))
+# Without a clause, these would get back the placements of the dropped tables.
+CREATE TABLE t2 (id INT PRIMARY KEY) /*!999999 SHARD BY NONE */
+CREATE TABLE t3 (id INT PRIMARY KEY, CONSTRAINT fk3 FOREIGN KEY (id) REFERENCES t2 (id)) /*!999999 SHARD BY NONE */
 CREATE TABLE t4 (id INT PRIMARY KEY)
 LOCK TABLES t2 WRITE, t3 WRITE, t4 WRITE
 DROP TABLE t4, t2
