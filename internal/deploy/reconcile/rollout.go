@@ -425,6 +425,13 @@ func (s *shard) restart(outdated []*member) (obstacle string) {
 				return t.Record.GetAlias() + " could not replicate from an upgraded primary; upgrade it by hand"
 			}
 		}
+		// A retired tablet replicates until its provider stops it, and the API refuses to promote
+		// a newer server meanwhile. Its record is also deleted if the provider no longer reports.
+		for _, old := range s.former {
+			if old.tablet.Record != nil && isNewer(want.GetServer(), old.tablet.Server) {
+				return old.name() + " could not replicate from an upgraded primary, and is still being removed"
+			}
+		}
 		candidates := s.candidates(want.GetServer())
 		if len(candidates) == 0 {
 			return s.addStandIn(m, "no replica can take over")

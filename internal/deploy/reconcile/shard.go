@@ -227,8 +227,14 @@ func (s *shard) addTablets() (allPlaced bool) {
 
 // growthObstacle returns why the shard can take no new tablet now, or "".
 func (s *shard) growthObstacle() string {
-	if s.seen.Record.GetTerm() > 0 && !s.primary().Responding {
+	hasPrimary := s.seen.Record.GetTerm() > 0
+	switch {
+	case hasPrimary && !s.primary().Responding:
 		return "the shard has no working primary"
+	case !hasPrimary && s.isCalling(s.path):
+		// The election may end before the tablet starts. It would then be in service without data,
+		// and perhaps with another series than the primary's, which rules out a clone.
+		return "the shard is being initialized"
 	}
 	return s.seen.obstacle()
 }

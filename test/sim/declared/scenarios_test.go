@@ -388,6 +388,33 @@ func TestServerUpgrade(t *testing.T) {
 	refuses("server_version: 8.0", "cannot be downgraded")
 }
 
+func TestUpgradeWaitsForRetiredTablet(t *testing.T) {
+	w := start(t, 6, file("shards: 1, rdonly: 1", "server_version: 8.0"))
+	w.apply(file("shards: 1, rdonly: 1", "server_version: 8.4"))
+	w.until("the upgrade of both replicas", func() bool { return w.count("restart it with") == 2 })
+	w.apply(file("shards: 1", "server_version: 8.4"))
+	w.untilEvent("zone1-104: stop it")
+	w.silent[w.processes["zone1-104"].provider] = true // so its old server keeps replicating
+	w.run(10 * tick)
+	w.require(w.count("reparent") == 0, "the primary has handed over")
+	clear(w.silent)
+	w.settle()
+}
+
+func TestNoTabletIsAddedDuringElection(t *testing.T) {
+	w := newWorld(t, testenv.Seed(), 0)
+	w.apply(file("shards: 1", "server_version: 8.0"))
+	w.untilEvent("as the first primary")
+	// One pass sees the next spec before the request takes effect.
+	for i := range w.timers {
+		w.timers[i].at = w.now.Add(2 * tick)
+	}
+	w.apply(file("shards: 1, rdonly: 1", "server_version: 8.4"))
+	w.step()
+	w.require(w.count("add rdonly") == 0, "a tablet was added during the election")
+	w.settle()
+}
+
 func TestHostsLeave(t *testing.T) {
 	w := start(t, 6, file("shards: 1"))
 	s := w.shard("-")
