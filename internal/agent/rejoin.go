@@ -33,6 +33,9 @@ func (a *Agent) newRejoin() (*rejoin.Rejoin, error) {
 			return bootstrap.NewProvisioner(db, a.creds, false).InitialSetup(ctx, a.database())
 		},
 		BeforeSwap: func() error { return repl.RecordDataLoss(a.stateFile) },
+		Renumber: func(ctx context.Context, fl *flavor.Flavor) error {
+			return repl.New(a.db, fl, a.creds, a.log).WithIdentity(a.srv).RenumberClone(ctx)
+		},
 	})
 }
 

@@ -200,9 +200,7 @@ func (a *agent) advanceClone(p *engine.Proc, primary bool) error {
 	s.truncate(len(s.binlog))
 	s.source, s.relay, s.stray = nil, nil, nil
 	a.tab.damaged = false
-	if !s.mariadb {
-		s.renumber()
-	}
+	s.renumber() // MySQL generates a new UUID, and clone.Cloner.Adopt renumbers MariaDB
 	return nil
 }
 

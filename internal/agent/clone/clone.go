@@ -32,6 +32,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/errorv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -150,7 +151,10 @@ type Config struct {
 	// BeforeSwap is called after the server has stopped and before the clone replaces its data. It
 	// must be idempotent.
 	BeforeSwap func() error
-	Log        *slog.Logger
+	// Renumber gives a new server_id to the MariaDB server that runs on a clone. It may be called
+	// again after it succeeds.
+	Renumber func(ctx context.Context, fl *flavor.Flavor) error
+	Log      *slog.Logger
 	// failpoint, if set by a test, is called before each change on disk. An error simulates an
 	// agent crash at that point.
 	failpoint func() error

@@ -209,7 +209,8 @@ func (c *Cloner) correctPosition(ctx context.Context, fl *flavor.Flavor) error {
 }
 
 // Adopt sets the GTID position of a server that was started on a clone, and clears the replication
-// source inherited from the donor. It does nothing unless a clone was just installed.
+// source inherited from the donor. It gives a MariaDB server a new server_id, as a cloned MySQL
+// server gets a new UUID. It does nothing unless a clone was just installed.
 func (c *Cloner) Adopt(ctx context.Context, fl *flavor.Flavor) error {
 	if c.currentPhase() != adopting {
 		return nil
@@ -224,6 +225,13 @@ func (c *Cloner) Adopt(ctx context.Context, fl *flavor.Flavor) error {
 	}
 	if err := c.cfg.DB.Exec(ctx, fl.InitFromClone(c.current().Position, c.current().State)...); err != nil {
 		return fmt.Errorf("set the server's position after the clone: %w", err)
+	}
+	// The ID changes this late, because a rollback needs the old one to identify the server's own
+	// writes. A server of a new shard has written nothing that could be lost.
+	if fl.IsMariaDB() && !c.NewShard() {
+		if err := c.cfg.Renumber(ctx, fl); err != nil {
+			return fmt.Errorf("give the server a new server_id after the clone: %w", err)
+		}
 	}
 	inherited := c.current().State
 	if !fl.IsMariaDB() {

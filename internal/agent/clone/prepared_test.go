@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -122,6 +123,7 @@ func TestPreparedOnDonor(t *testing.T) {
 		Dir: b.dir, Server: b.srv, DB: dba.Open(dba.Config{Network: "unix", Addr: b.srv.Socket(), User: "root"}),
 		Log:   slog.New(slog.DiscardHandler),
 		Login: credentials.Login{User: "root"}, BeforeSwap: func() error { return nil },
+		Renumber: func(context.Context, *flavor.Flavor) error { return nil },
 		Release: func(context.Context) error {
 			b.releaseCalls++
 			return nil

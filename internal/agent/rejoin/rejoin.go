@@ -78,8 +78,9 @@ type Config struct {
 	Damage *damage.Detector
 	// Provision gives a new server the accounts and plugins of a tablet's server.
 	Provision func(ctx context.Context, db *dba.DB) (*flavor.Flavor, error)
-	// BeforeSwap is passed to clone.Config.
+	// BeforeSwap and Renumber are passed to clone.Config.
 	BeforeSwap func() error
+	Renumber   func(ctx context.Context, fl *flavor.Flavor) error
 	// OnTruncated is called with the GTIDs that MariaDB truncated and the primary lacks. It may be
 	// nil.
 	OnTruncated func(gtids string)
@@ -117,7 +118,7 @@ func New(cfg Config) (*Rejoin, error) {
 	var err error
 	r.clones, err = clone.Open(clone.Config{
 		Dir: cfg.Dir, Server: cfg.Server, DB: cfg.DB, Login: cfg.DBA,
-		Release: r.release, BeforeSwap: cfg.BeforeSwap, DonorTLS: cfg.DonorTLS, Log: cfg.Log,
+		Release: r.release, BeforeSwap: cfg.BeforeSwap, Renumber: cfg.Renumber, DonorTLS: cfg.DonorTLS, Log: cfg.Log,
 	})
 	if err != nil {
 		return nil, err

@@ -108,8 +108,28 @@ func (r *Repl) renumberIfNeeded(ctx context.Context, src Source, rs flavor.Repli
 	if err != nil || !r.fl.IsMariaDB() {
 		return err
 	}
-	// MariaDB sessions keep the server_id they started with. Always reset them, because an
-	// interrupted earlier attempt may have changed it.
+	// Always reset the sessions, because an interrupted earlier attempt may have changed the ID.
+	return r.resetSessions(ctx)
+}
+
+// RenumberClone gives a new server_id to a MariaDB server that has just started on a clone, and
+// has no source yet. It requires an Identity.
+//
+// The replaced data may have had transactions that a failover lost, and that another server still
+// has. They are recognized as errant only while the primary's gtid_binlog_state has no later GTID
+// with their server_id. With its old ID, this server would hide them once it is the primary again,
+// and could even reuse their GTIDs.
+func (r *Repl) RenumberClone(ctx context.Context) error {
+	const reason = "a clone has replaced the data, which may have had lost transactions with the former server_id"
+	if err := r.renumber(ctx, false, reason); err != nil {
+		return err
+	}
+	return r.resetSessions(ctx)
+}
+
+// resetSessions ends the sessions of the agent and of applications, because a MariaDB session keeps
+// the server_id that it started with.
+func (r *Repl) resetSessions(ctx context.Context) error {
 	defer r.db.Reset()
 	return r.DisconnectClients(ctx)
 }
