@@ -582,10 +582,14 @@ func (a *agent) attach(p *engine.Proc, src *tablet) error {
 		a.disk.required = requiredPosition{unknownPosition + s.receivedText(), a.disk.term}
 	}
 	// A replica would skip missing transactions that carry its own server ID.
-	if s.mariadb && slices.ContainsFunc(lacking(s.binlog, slices.Concat(src.server.binlog, src.server.relay)),
-		func(t *txn) bool { return t.server == s.id }) {
+	isOwn := func(t *txn) bool { return t.server == s.id }
+	lacksOwn := slices.ContainsFunc(lacking(s.binlog, slices.Concat(src.server.binlog, src.server.relay)), isOwn)
+	// After a restart, a former primary may also lack some that only an absent replica has.
+	wasLastWriter := len(s.binlog) > 0 && isOwn(s.binlog[len(s.binlog)-1])
+	if mayLackOwn := lacksOwn || wasLastWriter && !s.isIDVerified; s.mariadb && mayLackOwn {
 		s.renumber()
 	}
+	s.isIDVerified = true
 	s.setSource(src)
 	return nil
 }

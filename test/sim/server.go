@@ -90,6 +90,8 @@ type server struct {
 	writableTerm                    uint64
 	cachedLen                       int
 	cachedSet                       gtid.Set
+	// isIDVerified is true once the agent has set a source since the server started.
+	isIDVerified bool
 }
 
 func newServer(w *world, t *tablet) *server {
@@ -117,7 +119,7 @@ func (s *server) start(primary bool) {
 	s.dumps = map[*server]*dump{}
 	s.waiting, s.stuck, s.sessions, s.blocking = nil, nil, nil, 0
 	s.noTx, s.yesTx = 0, 0
-	s.startedAt = s.w.Now()
+	s.startedAt, s.isIDVerified = s.w.Now(), false
 	if s.w.bug(bugWritableAtStart) {
 		s.readOnly, s.offline = false, false
 	}

@@ -104,6 +104,14 @@ func (r *Repl) renumberIfNeeded(ctx context.Context, src Source, rs flavor.Repli
 		return cmp.Or(r.checkExecuted(ctx, src),
 			fmt.Errorf("the source has not begun term %d; no action is needed, replication starts once it has: %w",
 				src.Term, ErrRefused))
+	// Crash recovery may have truncated transactions that only an absent replica has. This server
+	// would hide them as in RenumberClone. The check comes first, because a new ID could also hide
+	// an errant transaction of its own.
+	case r.fl.IsMariaDB() && lastGTIDIsLocal(local):
+		if err = r.checkExecuted(ctx, src); err == nil {
+			err = r.renumber(ctx, configured,
+				"a former primary has restarted, and another server may have transactions that it has lost")
+		}
 	}
 	if err != nil || !r.fl.IsMariaDB() {
 		return err

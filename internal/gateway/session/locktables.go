@@ -215,7 +215,8 @@ func (lt *lockedTables) placeLocks(snap *discovery.Snapshot, st *parse.LockTable
 		return err
 	}
 	visible := env.Catalog.WithTemporary(env.Temporary)
-	usesAllShards := false
+	type shardName struct{ keyspace, shard string }
+	hasLocks := map[shardName]bool{}
 	for i := range locks {
 		l := &locks[i]
 		l.shards = l.database.Shards
@@ -223,17 +224,19 @@ func (lt *lockedTables) placeLocks(snap *discovery.Snapshot, st *parse.LockTable
 		if env.ForcedShard == "" && visible.Database(l.database.Name) != nil {
 			l.shards = shardsWithRows(l.database, l.table, env)
 		}
-		usesAllShards = usesAllShards || len(l.shards) > 1
-	}
-	// Locks on unsharded tables alone do not need the other shards, which may be down. But once
-	// those have any lock, they accept DDL only for the tables that they have locked too.
-	if !usesAllShards {
-		return nil
-	}
-	for i, l := range locks {
-		if !visible.Database(l.database.Name).IsTemporary(l.table) {
-			locks[i].shards = l.database.Shards
+		for _, sh := range l.shards {
+			hasLocks[shardName{l.database.Keyspace.Name, sh.Name}] = true
 		}
+	}
+	// Locks on unsharded tables alone do not need the other shards, which may be down. But once one
+	// of those has any lock, it accepts DDL only for the tables that it has locked too.
+	for i, l := range locks {
+		if visible.Database(l.database.Name).IsTemporary(l.table) {
+			continue
+		}
+		locks[i].shards = slices.DeleteFunc(slices.Clone(l.database.Shards), func(sh *discovery.Shard) bool {
+			return !hasLocks[shardName{l.database.Keyspace.Name, sh.Name}]
+		})
 	}
 	return nil
 }

@@ -66,12 +66,11 @@ func (g *Generator) foreignKey(column string) string {
 
 func (g *Generator) createFromQuery() string {
 	t, from, other := g.fresh(), g.existing(), g.existing()
-	temporary := g.chance(25)
-	quotient := "10 DIV (a.id - 4) AS k"
-	if g.mariaDB && temporary { // after an error there, MariaDB silently rolls the transaction back
-		quotient = "10 DIV a.id AS k"
-	}
-	list := "a.id, " + g.pick("a."+g.column(from)+" AS k", "a."+g.column(from)+" + 1 AS k", quotient) +
+	// On MariaDB, the rows of such a temporary table survive a rollback, and an error at one of
+	// them silently rolls the transaction back.
+	isInTransaction := slices.Contains(g.planned, "COMMIT") || slices.Contains(g.planned, "ROLLBACK")
+	temporary := g.chance(25) && !(g.mariaDB && isInTransaction)
+	list := "a.id, " + g.pick("a."+g.column(from)+" AS k", "a."+g.column(from)+" + 1 AS k", "10 DIV (a.id - 4) AS k") +
 		g.maybe(40, ", "+g.columnValue()+" AS s")
 	query := "SELECT " + list + " FROM " + g.name(from) + " AS a"
 	switch g.random.IntN(4) {
