@@ -475,7 +475,11 @@ func (s *shard) addStandIn(m *member, need string) (obstacle string) {
 	if len(standIns) >= maxStandIns {
 		return need + ", although temporary tablets were added"
 	}
-	cells := append([]string{m.cell()}, s.cells()...)
+	// A tablet in a cell that the spec has dropped would be removed again at once.
+	cells := s.cells()
+	if !s.hasWrongCell(m) {
+		cells = append([]string{m.cell()}, cells...)
+	}
 	standIn, obstacle := s.addTablet(typ, cells, ", to stand in during the rollout")
 	if standIn == nil {
 		return need + ", and a temporary one cannot be added: " + obstacle

@@ -120,9 +120,13 @@ func (s *shard) isDead(m *member) bool {
 	return s.elapsed(m.GetDeadSince(), s.spec.ReplaceAfter.Or(spec.DefaultReplaceAfter))
 }
 
+// hasWrongCell reports whether m must leave because the spec lacks its cell.
+func (s *shard) hasWrongCell(m *member) bool {
+	return s.isEnforced() && len(s.spec.Cells) > 0 && !slices.Contains(s.spec.Cells, m.cell())
+}
+
 // whyReplace returns why a member must be replaced, or "".
 func (s *shard) whyReplace(m *member) string {
-	hasWrongCell := len(s.spec.Cells) > 0 && !slices.Contains(s.spec.Cells, m.cell())
 	switch {
 	case m.isEvacuated():
 		return "its host is leaving"
@@ -130,7 +134,7 @@ func (s *shard) whyReplace(m *member) string {
 		return "it is dead"
 	case isNewer(m.settings().GetServer(), s.settingsFor(m).GetServer()):
 		return "its server cannot be downgraded"
-	case hasWrongCell && s.isEnforced():
+	case s.hasWrongCell(m):
 		return "the spec lacks its cell"
 	case m.GetReplaced():
 		return "it has a successor"

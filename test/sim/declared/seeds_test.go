@@ -41,6 +41,9 @@ func TestFailoverPromotesStandIn(t *testing.T) { runSeed(t, 57702) }
 // TestStandInOutlivesItsType removes the rdonly tablets from the spec during their rollout.
 func TestStandInOutlivesItsType(t *testing.T) { runSeed(t, 57633) }
 
+// TestStandInAvoidsDroppedCell restarts a replica whose cell the spec no longer has.
+func TestStandInAvoidsDroppedCell(t *testing.T) { runSeed(t, 20333) }
+
 func pick[T any](w *world, choices ...T) T { return choices[w.rand.IntN(len(choices))] }
 
 func runSeed(t *testing.T, seed uint64) {
