@@ -89,6 +89,8 @@ func (o *tokenOracle) rebuild(src []byte) string {
 		case x.Word == "@@", x.Word == ":=", x.Word == "INTO", x.Word == "(", x.Word == "\\",
 			len(x.Word) > 7 && c < 0x80:
 			return ""
+		case x.Word == "!":
+			text = x.Word
 		case c == '@':
 			text = "@v"
 		case c == '`', c == '"' && o.mode.ANSIQuotes,
@@ -141,7 +143,7 @@ var nestings = []string{
 	"/*+ QB_NAME(`*/ 1 -- `) */ 2", "/*+ SET_VAR(sql_mode='*/ 1 -- ') */ 2", "/*+ /* */ 1 -- */ 2",
 	"1 /*! /* /* */, 2 */ -- */",
 	"1 /*!99997 , 2 */", "1 /*M!50700 , 2 */", "1 + /*!1000001 + */ 1", "1 --;", "1;#\x00\n, 2",
-	"1 1.e-, 3", "1 .5e, 3",
+	"1 1.e-, 3", "1 .5e, 3", "!!0", "!!!0",
 }
 
 var fragments = []string{

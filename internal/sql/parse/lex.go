@@ -491,6 +491,11 @@ func (l *lexer) next() (t token, ok bool) {
 	default:
 		t.kind = kindPunct
 		end, t.word = operator(src, i)
+		// MySQL drops the second character of "!!", so !!0 is 1 there.
+		isDoubled := t.word == "!" && end < len(src) && src[end] == '!'
+		if isDoubled && !l.mode.MariaDB {
+			end++
+		}
 	}
 	if end < 0 || l.mode.Space != 0 && l.hasSpace(t.kind, src[i:end]) {
 		return t, false
