@@ -123,19 +123,19 @@ func (b *fixture) codeOfOtherKeyspace(t *testing.T) {
 	// A server's information_schema lacks that database without any error.
 	const (
 		count    = " (SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = "
-		counting = "CREATE TRIGGER counts BEFORE INSERT ON counted FOR EACH ROW SET NEW.n =" + count
+		counting = "CREATE TRIGGER tallies BEFORE INSERT ON tallied FOR EACH ROW SET NEW.n =" + count
 	)
 	expectAll(t, local, "CREATE FUNCTION tables_in(d text) RETURNS int READS SQL DATA RETURN"+count+"d)",
 		"1227 SELECT tables_in('remote')", "INSERT INTO copied VALUES (7, tables_in('local'))",
 		"SELECT n FROM copied WHERE id = 7 => 1",
 		"CREATE VIEW afar AS SELECT"+count+"'remote') AS n", "1235 SELECT n FROM afar", "DROP VIEW afar",
-		"CREATE TABLE counted (id int PRIMARY KEY, n int)", counting+"'remote')",
-		"1235 INSERT INTO counted VALUES (1, 0)", "DROP TRIGGER counts", counting+"DATABASE())",
-		"INSERT INTO counted VALUES (1, 0)", "SELECT n FROM counted => 2")
-	expectAll(t, connect(t, b.addr, "code"), "CREATE TABLE counted (id int PRIMARY KEY, n int) SHARD BY (id)",
-		counting+"'local')", "INSERT INTO counted VALUES (1, 0), (4, 0)", "SELECT SUM(n) FROM counted => 4",
+		"CREATE TABLE tallied (id int PRIMARY KEY, n int)", counting+"'remote')",
+		"1235 INSERT INTO tallied VALUES (1, 0)", "DROP TRIGGER tallies", counting+"DATABASE())",
+		"INSERT INTO tallied VALUES (1, 0)", "SELECT n FROM tallied => 2")
+	expectAll(t, connect(t, b.addr, "code"), "CREATE TABLE tallied (id int PRIMARY KEY, n int) SHARD BY (id)",
+		counting+"'local')", "INSERT INTO tallied VALUES (1, 0), (4, 0)", "SELECT SUM(n) FROM tallied => 4",
 		"CREATE FUNCTION tables_in(d text) RETURNS int READS SQL DATA RETURN"+count+"d)",
-		"SELECT tables_in('local') => 2", "DROP FUNCTION tables_in", "DROP TABLE counted")
+		"SELECT tables_in('local') => 2", "DROP FUNCTION tables_in", "DROP TABLE tallied")
 	// In a spread database, the gateway fires the trigger.
 	expectAll(t, connect(t, b.addr, "code"), "CREATE TABLE copied (id int PRIMARY KEY, n int) SHARD BY (id)", trigger,
 		"INSERT INTO copied VALUES (1, 0), (4, 0)", "SELECT SUM(n) FROM copied => 10")
