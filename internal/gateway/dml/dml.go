@@ -108,6 +108,8 @@ type Warning struct {
 	State string // SQLSTATE; known only for errors
 	// IsFromFunction is true if a stored function has raised it, under an sql_mode of its own.
 	IsFromFunction bool
+	// IsInDoubt is true if one server might not have raised it for the stored code that has.
+	IsInDoubt bool
 	// Order tells stored code whether one server would list the statement's warnings alike.
 	Order WarningOrder
 }

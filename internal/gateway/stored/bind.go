@@ -87,6 +87,7 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		if err != nil {
 			return nil, err
 		}
+		r.noteDoubts(d, place)
 		if d, err = r.withDateType(d, place); err != nil {
 			return nil, err
 		}

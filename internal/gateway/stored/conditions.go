@@ -156,7 +156,7 @@ func (f *frame) instruction(run func() error) (next jump, wasHandled bool, err e
 	}
 	hidden, earlier := len(f.hidden), f.session.Last().Warnings
 	f.raised, f.change = nil, replacesIfRaised
-	err = run()
+	err = f.runWithDoubts(run)
 	f.unhide(hidden)
 	// MySQL warns of an invalid time before it rejects that. A strict write ends at the warning.
 	if f.isInStrictWrite && errno.Is(err, errno.WrongValue) {
@@ -183,6 +183,10 @@ func (f *frame) instruction(run func() error) (next jump, wasHandled bool, err e
 	// Among several warnings, the last one that has a handler counts.
 	for _, w := range slices.Backward(candidates) {
 		if depth, handler := f.handlerFor(w); handler != nil {
+			if w.IsInDoubt {
+				f.hasSkippedHandler = f.hasSkippedHandler || f.within == ""
+				return jump{}, false, refuseDoubtful("a handler", w)
+			}
 			if undone, ok := errors.AsType[*undoneError](err); ok && f.within != "" {
 				return jump{}, false, refuse("a handler in a " + f.within + " for the failure of " + undone.what)
 			}

@@ -30,7 +30,9 @@ func isError(w backend.Warning) bool { return w.Level == "Error" }
 
 func conditionOfError(err error) backend.Warning {
 	my := backend.ToMySQLError(err)
-	return backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State}
+	return backend.Warning{
+		Level: "Error", Code: my.Errno, Text: my.Message, State: my.State, IsInDoubt: isErrorInDoubt(err),
+	}
 }
 
 func showsConditions(x *parse.ShowStmt) bool {
@@ -219,8 +221,12 @@ func (f *frame) getDiagnostics(x *program.GetDiagnostics) (jump, error) {
 
 // diagnostics returns the items that x can read, by name.
 func (f *frame) diagnostics(x *program.GetDiagnostics, area Last) (map[string]datum, error) {
+	isRowCount := func(item program.DiagnosticsItem) bool { return item.Name == "ROW_COUNT" }
+	readsConditions := len(x.Items) > 1 || !slices.ContainsFunc(x.Items, isRowCount)
+	if i := slices.IndexFunc(area.Warnings, isConditionInDoubt); i >= 0 && readsConditions {
+		return nil, refuseDoubtful("GET DIAGNOSTICS", area.Warnings[i])
+	}
 	if x.Number == nil {
-		isRowCount := func(item program.DiagnosticsItem) bool { return item.Name == "ROW_COUNT" }
 		if f.hasLostRowCount && !x.Stacked && slices.ContainsFunc(x.Items, isRowCount) {
 			return nil, refuseLostRowCount()
 		}

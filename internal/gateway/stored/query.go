@@ -327,7 +327,9 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 			return d, err
 		}
 		d = c.inContext(d, c.sql, at, !isRead)
-		return c.withDateType(d, place{sql: c.sql, at: at, use: use, showsItems: !isRead})
+		context := place{sql: c.sql, at: at, use: use, showsItems: !isRead}
+		c.noteDoubts(d, context)
+		return c.withDateType(d, context)
 	}
 	compared := comparedValue{
 		tree: c.sql.Tree, comparisons: rewrite.Comparisons(c.sql.Tree, c.isCall)[at],

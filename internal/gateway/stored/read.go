@@ -668,5 +668,9 @@ func (r *Runner) strictError(warnings []backend.Warning, further ...uint16) erro
 		return err
 	}
 	w := warnings[i]
-	return &wire.MySQLError{Errno: w.Code, State: cmp.Or(w.State, stateOf(w.Code)), Message: w.Text}
+	err = &wire.MySQLError{Errno: w.Code, State: cmp.Or(w.State, stateOf(w.Code)), Message: w.Text}
+	if w.IsInDoubt {
+		return &doubtfulError{err}
+	}
+	return err
 }

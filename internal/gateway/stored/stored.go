@@ -174,6 +174,8 @@ type Runner struct {
 	hasDefinersTable bool
 	// raised has the warnings of the running instruction.
 	raised []backend.Warning
+	// doubts has the numbers of the conditions that are in doubt if that instruction raises them.
+	doubts []uint16
 	// failed has the conditions of a nested Run that has failed. The session keeps only its error.
 	failed []backend.Warning
 	// savepoints has the names of those that the innermost function or trigger has set, and

@@ -737,3 +737,26 @@ INSERT INTO child (id, k) VALUES (2, NULL)
 SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW INSERT INTO u VALUES (4, 4, 'b')
 SET sql_mode = ''
 INSERT INTO t (id, k, j) VALUES (2, 2, '{')
+
+@section refused handler for a BLOB that is used as a number on MySQL
+SET sql_mode = ''; CREATE PROCEDURE p(a INT, b INT, c BLOB) BEGIN DECLARE CONTINUE HANDLER FOR SQLWARNING SET a = 0; IF c >= b THEN DO 1; END IF; SELECT a, COUNT(*) FROM t; END
+CALL p(1, NULL, x'275c')
+
+@section refused handler of a caller for a TEXT in a strict assignment on MySQL
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE q(c TEXT) BEGIN DECLARE n INT; SET n = c + 1; SELECT n, COUNT(*) FROM t; END
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE EXIT HANDLER FOR SQLEXCEPTION SELECT 'failed'; CALL q('5 kg'); END
+CALL p()
+
+@section refused handler for a function's TEXT that is used as a number on MySQL
+SET sql_mode = ''; CREATE FUNCTION f() RETURNS TEXT READS SQL DATA RETURN (SELECT MIN(s) FROM u)
+SET sql_mode = ''; CREATE PROCEDURE p(a INT) BEGIN DECLARE CONTINUE HANDLER FOR SQLWARNING SET a = 0; SET @i = f() + 1; SELECT a; END
+CALL p(1)
+
+@section refused diagnostics of a VARCHAR with two letters on MySQL
+SET sql_mode = ''; CREATE PROCEDURE p(c VARCHAR(9)) BEGIN DECLARE n INT; DO (SELECT COUNT(*) FROM t); SET @i = c + 1; GET DIAGNOSTICS n = NUMBER; SELECT n; END
+CALL p('ab')
+
+@section handlers for conversions that warn of a variable too
+SET sql_mode = ''; CREATE PROCEDURE p(c TEXT, w VARCHAR(9)) BEGIN DECLARE a INT DEFAULT 0; DECLARE CONTINUE HANDLER FOR SQLWARNING SET a = a + 1; SET @i = CAST(c AS SIGNED); SET @i = w + 1; SET @i = CONCAT(c, 'x') + 1; SELECT a, COUNT(*) FROM t; END
+CALL p('abc', 'abc')
+CALL p('12', '12')
