@@ -45,6 +45,9 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		return nil, refuseLostRowCount()
 	}
 	if !r.mariaDB {
+		if err := r.checkReadsOfConditions(s.Tree); err != nil {
+			return nil, err
+		}
 		if err := r.checkComputedTimes(s, env); err != nil {
 			return nil, err
 		}

@@ -15,7 +15,7 @@ import (
 // MySQL converts some variables silently, but warns of or rejects the literals that replace them.
 // No expression has the silent conversion: user variables and subqueries warn too. A condition is
 // in doubt if such a literal may have caused it. Stored code must not act on that condition, so the
-// gateway refuses to start a handler for it or to let GET DIAGNOSTICS read it.
+// gateway refuses to start a handler for it or to let the code read it.
 
 // noteDoubts records which conditions of the running instruction may be due to the literal for d.
 func (r *Runner) noteDoubts(d datum, c place) {
@@ -63,12 +63,46 @@ func (r *Runner) mayBeReadAsNumber(c place) bool {
 	if c.use == program.Compared && c.column != nil {
 		return takesNumber(c.column)
 	}
-	// Code often tests a string with these casts and a handler. They warn of a variable too.
-	call, isCall := parentOf(c.sql.Tree, c.at).(*parse.FuncCall)
-	if isCall && slices.Contains([]string{"SIGNED", "UNSIGNED", "DATE", "DATETIME"}, call.CastType) {
+	// IF and CASE can ask their results for a number, so their own place decides.
+	at, _ := outermostChoice(c.sql.Tree, c.at)
+	switch x := parentOf(c.sql.Tree, at).(type) {
+	case *parse.InsertStmt:
+		return false
+	case *parse.FuncCall:
+		// Code often tests a string with these casts and a handler. They warn of a variable too.
+		isCheckedCast := slices.Contains([]string{"SIGNED", "UNSIGNED", "DATE", "DATETIME", "TIME"}, x.CastType)
+		readsString := slices.Contains([]string{
+			"TRIM", "LTRIM", "RTRIM", "SUBSTRING_INDEX", "JSON_EXTRACT", "JSON_UNQUOTE", "DATE", "STR_TO_DATE",
+		}, x.Name)
+		// The last argument of SUBSTRING_INDEX is a number.
+		isCount := x.Name == "SUBSTRING_INDEX" && len(x.Args) == 3 && at.Start >= x.Args[2].Range().Start
+		if isCheckedCast || readsString && !isCount {
+			return false
+		}
+		if _, isStored := parentOf(c.sql.Tree, x.Span).(*parse.InsertStmt); isStored && x.Name == "NULLIF" {
+			return slices.ContainsFunc(x.Args, func(e parse.Expr) bool { return !r.isString(c.sql, e) })
+		}
+	}
+	return !r.isReadAsString(c.sql, at, c.showsItems)
+}
+
+// checkReadsOfConditions refuses a statement that lists or counts conditions, if one is in doubt.
+func (r *Runner) checkReadsOfConditions(tree parse.Statement) error {
+	conditions := r.session.Last().Warnings
+	i := slices.IndexFunc(conditions, isConditionInDoubt)
+	readsConditions := func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.ShowStmt:
+			return showsConditions(x)
+		case *parse.Variable:
+			return x.System && x.Name == "warning_count"
+		}
 		return false
 	}
-	return !r.isReadAsString(c.sql, c.at, c.showsItems)
+	if i >= 0 && contains(tree, readsConditions) {
+		return refuseDoubtful("SHOW WARNINGS or @@warning_count", conditions[i])
+	}
+	return nil
 }
 
 // doubtfulError is an error that is in doubt. It stays so for the handlers of the callers.

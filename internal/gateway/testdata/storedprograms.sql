@@ -760,3 +760,19 @@ CALL p('ab')
 SET sql_mode = ''; CREATE PROCEDURE p(c TEXT, w VARCHAR(9)) BEGIN DECLARE a INT DEFAULT 0; DECLARE CONTINUE HANDLER FOR SQLWARNING SET a = a + 1; SET @i = CAST(c AS SIGNED); SET @i = w + 1; SET @i = CONCAT(c, 'x') + 1; SELECT a, COUNT(*) FROM t; END
 CALL p('abc', 'abc')
 CALL p('12', '12')
+
+@section refused handler for a choice of a TEXT that is used as a number on MySQL
+SET sql_mode = ''; CREATE PROCEDURE p(a INT, c TEXT) BEGIN DECLARE CONTINUE HANDLER FOR SQLWARNING SET a = 0; SET @i = -IF(1, IF(1, c, ''), ''); SELECT a, COUNT(*) FROM t; END
+CALL p(1, '1x')
+
+@section refused count of warnings after a TEXT is used as a number on MySQL
+@mysql SET sql_mode = ''; CREATE PROCEDURE p(c TEXT) BEGIN DECLARE n INT; DO (SELECT COUNT(*) FROM t); DO c + 0; SET n = @@warning_count; SELECT n; END
+@mysql CALL p('1x')
+
+@section refused list of warnings after a TEXT is used as a number on MySQL
+@mysql SET sql_mode = ''; CREATE PROCEDURE p(c TEXT) BEGIN DO (SELECT COUNT(*) FROM t); DO c + 0; SHOW WARNINGS; END
+@mysql CALL p('1x')
+
+@section handlers for usual conversions of a TEXT
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p(c TEXT) BEGIN DECLARE a, n INT DEFAULT 0; DECLARE x DATE; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET a = a + 1; SET n = CAST(TRIM(c) AS UNSIGNED); SET n = CAST(SUBSTRING_INDEX(c, ',', 1) AS UNSIGNED); SET x = DATE(c); INSERT INTO dated (id, d) VALUES (1, NULLIF(c, '')); SELECT a, COUNT(*) FROM t; END
+CALL p('2020-13-45')
