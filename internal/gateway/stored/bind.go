@@ -114,6 +114,10 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 			sql = d.collatedSQL()
 		default:
 			sql, err = r.hideString(d)
+			// A user variable would give a derived table a TEXT, which becomes a number silently.
+			if !r.mariaDB && isShortString(d.typ) && isColumnOfInnerQuery(s.Tree, ref.Span) {
+				sql = fmt.Sprintf("LEFT(%s, %d)", sql, max(d.typ.Length, 1))
+			}
 		}
 		if err == nil {
 			sql, err = r.comparedSQL(original, sql)

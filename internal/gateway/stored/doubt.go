@@ -31,7 +31,10 @@ func (r *Runner) noteDoubts(d datum, c place) {
 	}
 	// MySQL rejects a constant that is no time, but only warns if it depends on a variable.
 	doubt(errno.WrongValue)
-	if isIrregularDate(d) || becomesNumberSilently(d) && r.mayBeReadAsNumber(c) {
+	// Whether it warns of a string that it has converted to a column's type depends on the plan.
+	meetsNumericColumn := c.use == program.Compared && takesNumber(c.column) && mayBeNoNumber(d)
+	isSilentAsVariable := becomesNumberSilently(d) && r.mayBeReadAsNumber(c)
+	if isIrregularDate(d) || meetsNumericColumn || isSilentAsVariable {
 		doubt(errno.TruncatedValue)
 	}
 }
@@ -41,12 +44,16 @@ var (
 	leadingNumber = regexp.MustCompile(`^\s*[-+]?\d*(\.\d*)?([eE][-+]?\d+)?`)
 )
 
+func mayBeNoNumber(d datum) bool {
+	isString := d.typ.Kind == value.KindString || d.typ.Kind == value.KindBytes
+	return isString && !shortInteger.Match(d.data)
+}
+
 // becomesNumberSilently reports whether d may be a string that MySQL cuts down to a number without
 // warning 1292. It does that for every TEXT and BLOB. By a bug, it also does it for a VARCHAR or
 // VARBINARY whose number is followed by twice as many bytes as the type uses to store its length.
 func becomesNumberSilently(d datum) bool {
-	isString := d.typ.Kind == value.KindString || d.typ.Kind == value.KindBytes
-	if !isString || shortInteger.Match(d.data) {
+	if !mayBeNoNumber(d) {
 		return false
 	}
 	// The variable can have other bytes than d, which may be in another character set.

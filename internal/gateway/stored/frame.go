@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
 // frame is one run of a program.
@@ -592,7 +593,12 @@ func (f *frame) errorOfItems(sql []byte, hasEffects bool) error {
 	if err != nil || !isSelect {
 		return err
 	}
-	if len(query.From) == 0 && query.Where == nil {
+	isAggregate := func(n parse.Node) bool {
+		call, isCall := n.(*parse.FuncCall)
+		return isCall && semantics.IsAggregate(call)
+	}
+	hasOnlyItems := len(query.From) == 0 && query.Where == nil
+	if hasOnlyItems && !contains(query, isAggregate) {
 		return failure
 	}
 	if hasEffects {
@@ -602,14 +608,11 @@ func (f *frame) errorOfItems(sql []byte, hasEffects bool) error {
 	var items []string
 	for _, item := range query.Items {
 		parse.Walk(item.Expr, func(n parse.Node) bool {
-			call, isCall := n.(*parse.FuncCall)
-			aggregates := []string{"SUM", "AVG", "MIN", "MAX", "COUNT", "GROUP_CONCAT"}
-			isAggregate := isCall && slices.Contains(aggregates, call.Name)
-			if isAggregate {
-				items = append(items, string(call.Text(sql)))
+			if isAggregate(n) {
+				items = append(items, string(n.Range().Text(sql)))
 			}
 			_, isSubquery := n.(*parse.Subquery)
-			return !isAggregate && !isSubquery
+			return !isAggregate(n) && !isSubquery
 		})
 	}
 	var edits parse.Edits

@@ -34,7 +34,7 @@ func (r *Runner) hasMemberColumn(n parse.Node) bool {
 // it as a number. Otherwise it returns ref.Use.
 func (r *Runner) variableUse(t *catalog.Type, s *program.SQL, ref program.Ref, env environment) (program.Use, error) {
 	if !isMember(t) {
-		return ref.Use, nil
+		return r.stringUse(t, s, ref.Span, ref.Use), nil
 	}
 	var target *catalog.Type
 	var err error

@@ -316,6 +316,7 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	use = c.stringUse(&s.function.Def.Returns, c.sql, at, use)
 	// The CASE below would give the result another type.
 	if !s.isConstant && c.needsTypeInJSON(&s.function.Def.Returns, c.sql.Tree, at) {
 		return "", refuse("a JSON document with the binary result of function " + s.function.Def.Name + " for each row")

@@ -776,3 +776,16 @@ CALL p(1, '1x')
 @section handlers for usual conversions of a TEXT
 SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p(c TEXT) BEGIN DECLARE a, n INT DEFAULT 0; DECLARE x DATE; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET a = a + 1; SET n = CAST(TRIM(c) AS UNSIGNED); SET n = CAST(SUBSTRING_INDEX(c, ',', 1) AS UNSIGNED); SET x = DATE(c); INSERT INTO dated (id, d) VALUES (1, NULLIF(c, '')); SELECT a, COUNT(*) FROM t; END
 CALL p('2020-13-45')
+
+@section a VARCHAR that is no number as a count
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p(c VARCHAR(20)) BEGIN DECLARE a VARCHAR(99) DEFAULT ''; DECLARE x VARCHAR(99); DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET a = CONCAT(a, 'E'); DECLARE CONTINUE HANDLER FOR SQLWARNING SET a = CONCAT(a, 'W'); SET x = REPEAT('a', c); SET a = CONCAT(a, 1); SET x = LPAD('a', c, 'b'); SET a = CONCAT(a, 2); SET x = ELT(c, 'a'); SET a = CONCAT(a, 3); SET x = CHAR(c); SET a = CONCAT(a, 4); SET x = SEC_TO_TIME(c); SET a = CONCAT(a, 5); SET x = FROM_UNIXTIME(c); SET a = CONCAT(a, 6); SET x = CAST(c AS DECIMAL(9, 2)); SET a = CONCAT(a, 7); SET x = DATE'2020-01-01' + INTERVAL c SECOND; SET a = CONCAT(a, 8); SET x = LEFT('abc', IF(1, c, '')); SET a = CONCAT(a, 9); SET x = SUBSTRING('abc', c); SELECT a, x, COUNT(*) FROM t; END
+@mysql CALL p('12abc')
+CALL p('12')
+
+@section a VARCHAR that is no number in a derived table or an aggregate
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p(c VARCHAR(20)) BEGIN DECLARE a VARCHAR(99) DEFAULT ''; DECLARE x, y INT; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET a = CONCAT(a, 'E'); DECLARE CONTINUE HANDLER FOR SQLWARNING SET a = CONCAT(a, 'W'); SELECT n + 0 INTO x FROM (SELECT c AS n) d; SET a = CONCAT(a, 1); SELECT SUM(c) INTO y; SELECT a, x, y, COUNT(*) FROM t; END
+CALL p('12abc')
+
+@section refused handler for a VARCHAR in the list of a numeric column on MySQL
+SET sql_mode = ''; CREATE PROCEDURE p(c VARCHAR(20)) BEGIN DECLARE n, a INT DEFAULT 0; DECLARE CONTINUE HANDLER FOR SQLWARNING SET a = 1; SELECT COUNT(*) INTO n FROM u WHERE k IN (c, 5); SELECT n, a; END
+@mysql CALL p('4abc')
