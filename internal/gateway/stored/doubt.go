@@ -61,7 +61,13 @@ func becomesNumberSilently(d datum) bool {
 	if maxBytes(d.typ) >= 0 || !hasOwnBytes {
 		return true
 	}
-	isSilentRest := func(bytes int) bool { return bytes == 2 || bytes == 4 }
+	// The length takes a second byte if a value can exceed 255 bytes.
+	const maxCharacterBytes = 4
+	mayUseOneByte, mayUseTwoBytes := d.typ.Length <= 255, d.typ.Length*maxCharacterBytes > 255
+	isSilentRest := func(bytes int) bool {
+		return bytes == 2 && mayUseOneByte ||
+			bytes == 4 && mayUseTwoBytes
+	}
 	return isSilentRest(len(d.data)) || isSilentRest(len(d.data)-len(leadingNumber.Find(d.data)))
 }
 

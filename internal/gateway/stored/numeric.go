@@ -85,6 +85,7 @@ func isColumnOfInnerQuery(tree parse.Statement, at parse.Span) bool {
 	}
 	return contains(tree, func(n parse.Node) bool {
 		x, isSelect := n.(*parse.SelectStmt)
-		return isSelect && x != query && x.Start <= query.Start && query.End <= x.End
+		isOther := isSelect && x != query
+		return isOther && x.Start <= query.Start && query.End <= x.End
 	})
 }
