@@ -90,6 +90,9 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		if err != nil {
 			return nil, err
 		}
+		if err := r.checkNumericUse(d, place); err != nil {
+			return nil, err
+		}
 		r.noteDoubts(d, place)
 		if d, err = r.withDateType(d, place); err != nil {
 			return nil, err

@@ -40,8 +40,9 @@ func (r *Runner) noteDoubts(d datum, c place) {
 }
 
 var (
-	shortInteger  = regexp.MustCompile(`^-?\d{1,18}$`)
-	leadingNumber = regexp.MustCompile(`^\s*[-+]?\d*(\.\d*)?([eE][-+]?\d+)?`)
+	shortInteger   = regexp.MustCompile(`^-?\d{1,18}$`)
+	leadingInteger = regexp.MustCompile(`^\s*[-+]?\d*`)
+	leadingNumber  = regexp.MustCompile(`^\s*[-+]?\d*(\.\d*)?([eE][-+]?\d+)?`)
 )
 
 func mayBeNoNumber(d datum) bool {
@@ -65,16 +66,23 @@ func becomesNumberSilently(d datum) bool {
 	const maxCharacterBytes = 4
 	mayUseOneByte, mayUseTwoBytes := d.typ.Length <= 255, d.typ.Length*maxCharacterBytes > 255
 	isSilentRest := func(bytes int) bool {
-		return bytes == 2 && mayUseOneByte ||
-			bytes == 4 && mayUseTwoBytes
+		if bytes == 2 {
+			return mayUseOneByte
+		}
+		return bytes == 4 && mayUseTwoBytes
 	}
-	return isSilentRest(len(d.data)) || isSilentRest(len(d.data)-len(leadingNumber.Find(d.data)))
+	// A server takes nothing, an integer or a floating-point number from the start of the string.
+	taken := []int{0, len(leadingInteger.Find(d.data)), len(leadingNumber.Find(d.data))}
+	return slices.ContainsFunc(taken, func(n int) bool { return isSilentRest(len(d.data) - n) })
 }
 
 // mayBeReadAsNumber is false for the places of a string that are known not to convert it silently.
 func (r *Runner) mayBeReadAsNumber(c place) bool {
 	if c.use == program.Compared && c.column != nil {
 		return takesNumber(c.column)
+	}
+	if isNumber, _ := readsExactNumber(c.sql.Tree, c.at); isNumber {
+		return true
 	}
 	// IF and CASE can ask their results for a number, so their own place decides.
 	at, _ := outermostChoice(c.sql.Tree, c.at)
@@ -87,9 +95,7 @@ func (r *Runner) mayBeReadAsNumber(c place) bool {
 		readsString := slices.Contains([]string{
 			"TRIM", "LTRIM", "RTRIM", "SUBSTRING_INDEX", "JSON_EXTRACT", "JSON_UNQUOTE", "DATE", "STR_TO_DATE",
 		}, x.Name)
-		// The last argument of SUBSTRING_INDEX is a number.
-		isCount := x.Name == "SUBSTRING_INDEX" && len(x.Args) == 3 && at.Start >= x.Args[2].Range().Start
-		if isCheckedCast || readsString && !isCount {
+		if isCheckedCast || readsString {
 			return false
 		}
 		if _, isStored := parentOf(c.sql.Tree, x.Span).(*parse.InsertStmt); isStored && x.Name == "NULLIF" {

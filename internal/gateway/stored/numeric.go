@@ -26,27 +26,56 @@ func (r *Runner) stringUse(t *catalog.Type, s *program.SQL, at parse.Span, use p
 	if r.mariaDB || use != program.General || !isShortString(t) {
 		return use
 	}
-	for passesMemberOn(parentOf(s.Tree, at), at) {
-		at = parentOf(s.Tree, at).Range()
+	if isNumber, isCompared := readsExactNumber(s.Tree, at); isNumber && !isCompared {
+		return program.Operand
 	}
-	switch x := parentOf(s.Tree, at).(type) {
+	return use
+}
+
+// checkNumericUse refuses the numeric uses of a string on MySQL that no literal reproduces.
+func (r *Runner) checkNumericUse(d datum, c place) error {
+	if r.mariaDB || d.typ == nil {
+		return nil
+	}
+	isBitAggregate := func(function string, _ int) bool {
+		return slices.Contains([]string{"BIT_AND", "BIT_OR", "BIT_XOR"}, function)
+	}
+	// Without a value, the result has the declared length of the argument.
+	if d.typ.Kind == value.KindBytes && isArgument(c.sql.Tree, c.at, isBitAggregate) {
+		return refuse("a binary variable as the argument of BIT_AND, BIT_OR or BIT_XOR")
+	}
+	mayWarn := isShortString(d.typ) && !d.isNull() && mayBeNoNumber(d)
+	if !mayWarn {
+		return nil
+	}
+	// The comparison needs the collation, which would suppress the warning.
+	if isNumber, isCompared := readsExactNumber(c.sql.Tree, c.at); isNumber && isCompared {
+		return refuse("NULLIF of a string that is no integer, where an integer is needed")
+	}
+	return nil
+}
+
+// readsExactNumber reports whether MySQL reads the expression at a place as an integer or a
+// DECIMAL. isCompared is true if a NULLIF compares it on the way there.
+func readsExactNumber(tree parse.Statement, at parse.Span) (isNumber, isCompared bool) {
+	parent := parentOf(tree, at)
+	for passesMemberOn(parent, at) {
+		isCompared = isCompared || comparedPair(parent) != nil
+		at = parent.Range()
+		parent = parentOf(tree, at)
+	}
+	switch x := parent.(type) {
 	case *parse.Interval:
 		// The other units have several parts, which a server reads from a string.
 		units := []string{"MICROSECOND", "SECOND", "MINUTE", "HOUR", "DAY", "WEEK", "MONTH", "QUARTER", "YEAR"}
-		if slices.Contains(units, x.Unit) {
-			return program.Operand
-		}
+		isNumber = slices.Contains(units, x.Unit)
 	case *parse.FuncCall:
 		position := slices.IndexFunc(x.Args, func(e parse.Expr) bool { return semantics.Unparen(e).Range() == at })
-		if x.CastType == "DECIMAL" || hasExactNumberAt(x.Name, position) {
-			return program.Operand
-		}
+		isNumber = x.CastType == "DECIMAL" || hasExactNumberAt(x.Name, position)
 	case *parse.Binary:
-		if slices.Contains([]string{"DIV", "|", "&", "^", "<<", ">>"}, x.Op) {
-			return program.Operand
-		}
+		isNumber = slices.Contains([]string{"DIV", "|", "&", "^", "<<", ">>"}, x.Op)
 	}
-	return use
+	return isNumber, isCompared
 }
 
 // hasExactNumberAt reports whether a built-in function takes an integer or a DECIMAL at a position,

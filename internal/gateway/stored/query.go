@@ -329,6 +329,9 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 		}
 		d = c.inContext(d, c.sql, at, !isRead)
 		context := place{sql: c.sql, at: at, use: use, showsItems: !isRead}
+		if err := c.checkNumericUse(d, context); err != nil {
+			return d, err
+		}
 		c.noteDoubts(d, context)
 		return c.withDateType(d, context)
 	}

@@ -108,6 +108,7 @@ func (d datum) literal(use program.Use, column *catalog.Type, mariaDB bool) (sql
 		return string(d.data), true, nil
 	}
 	asNumber := use == program.Operand || isPlain && takesNumber(column)
+	needsWarning := use == program.Operand && isShortString(t) && !mariaDB
 	switch {
 	case isText(t):
 		if t.Kind != value.KindString && asNumber {
@@ -133,7 +134,7 @@ func (d datum) literal(use program.Use, column *catalog.Type, mariaDB bool) (sql
 		sql = "CAST(" + d.hex("_ascii") + " AS " + t.Base + ")"
 	case use == program.Stored, use == program.Compared && column != nil && !isText(column), t.Kind != value.KindBytes:
 		sql = d.hex("_binary")
-	case use == program.Operand && isShortString(t) && !mariaDB: // a CAST would not warn; see stringUse
+	case needsWarning && !d.isNull(): // a CAST would not warn; see stringUse
 		sql = d.hex("_binary")
 	default: // unlike a literal, this overrides the collation of a column, as a variable does
 		sql = "CAST(" + d.hex("_binary") + " AS BINARY)"

@@ -789,3 +789,20 @@ CALL p('12abc')
 @section refused handler for a VARCHAR in the list of a numeric column on MySQL
 SET sql_mode = ''; CREATE PROCEDURE p(c VARCHAR(20)) BEGIN DECLARE n, a INT DEFAULT 0; DECLARE CONTINUE HANDLER FOR SQLWARNING SET a = 1; SELECT COUNT(*) INTO n FROM u WHERE k IN (c, 5); SELECT n, a; END
 @mysql CALL p('4abc')
+
+@section refused handler for a VARCHAR with a fraction as a count on MySQL
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p(c VARCHAR(10)) BEGIN DECLARE x VARCHAR(99); DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET x = 'E'; SET x = LEFT('abcdef', c); SELECT x, COUNT(*) FROM t; END
+@mysql CALL p('1.5')
+
+@section choices of a VARCHAR with another collation as a count
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p(c VARCHAR(10) CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci) BEGIN DECLARE x, y VARCHAR(99); SET x = LEFT('abcdef', NULLIF(c, _utf8mb4'x' COLLATE utf8mb4_unicode_ci)); SET x = LEFT(x, NULLIF(c, 'x')); SET y = LEFT('abcdef', IF(1, c, 'x')); SELECT x, y, COUNT(*) FROM t; END
+CALL p('3')
+CALL p(NULL)
+
+@section refused NULLIF of a VARCHAR that is no integer as a count on MySQL
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p(c VARCHAR(10)) BEGIN DECLARE x VARCHAR(99); SET x = LEFT('abcdef', NULLIF(c, 'x')); SELECT x, COUNT(*) FROM t; END
+@mysql CALL p('2abc')
+
+@section refused bit aggregate of a binary variable on MySQL
+SET sql_mode = ''; CREATE PROCEDURE p(c VARBINARY(10)) SELECT HEX(BIT_OR(c)), COUNT(*) FROM t
+@mysql CALL p(NULL)
