@@ -172,6 +172,23 @@ func (b *fixture) definers(t *testing.T) {
 		expectAll(t, root, "REVOKE INSERT ON shop.* FROM keeper")
 		expectAll(t, c, "1142 INSERT INTO sale VALUES (3, 3)", "SELECT COUNT(*) FROM sale => 2")
 	})
+	t.Run("handler for a denial", func(t *testing.T) {
+		expectAll(t, root, "CREATE TABLE crate (id INT PRIMARY KEY, v INT) SHARD BY (id)",
+			"CREATE TABLE watched (id INT PRIMARY KEY, v INT) SHARD BY (id)",
+			"INSERT INTO crate VALUES (1, 1)", "INSERT INTO watched VALUES (1, 1)",
+			"CREATE TRIGGER watch AFTER UPDATE ON watched FOR EACH ROW UPDATE crate SET v = v + 1",
+			"CREATE VIEW pairs AS SELECT a.id FROM crate a JOIN watched b ON a.v + 0 = b.v + 0")
+		b.confinedUser(t, "mover", "shop", "SELECT, UPDATE ON shop.crate", "UPDATE ON shop.watched",
+			"SELECT ON shop.pairs", "CREATE ROUTINE, EXECUTE ON shop.*")
+		// One server would run all but the first. Across shards, the definer lacks a privilege.
+		statements := []string{"DELETE FROM crate", "UPDATE watched SET v = 2", "SELECT COUNT(*) FROM pairs"}
+		for i, statement := range statements {
+			expectAll(t, root, fmt.Sprintf("CREATE DEFINER = mover PROCEDURE attempt%d() BEGIN "+
+				"DECLARE EXIT HANDLER FOR SQLEXCEPTION SELECT 'caught'; DO (SELECT COUNT(*) FROM crate); %s; END",
+				i, statement))
+		}
+		expectAll(t, root, "CALL attempt0() => caught", "1235 CALL attempt1()", "1235 CALL attempt2()")
+	})
 }
 
 func allText(t *testing.T, c *client.Conn, sql string) string {

@@ -305,6 +305,30 @@ func (b *Backend) CheckDenial(p *plan.Plan, err error) error {
 		"grant the caller its privileges too")
 }
 
+// IsDeniedOnOneServer reports whether the denial of a statement is known not to come from the
+// further privileges that its steps across shards need. p is nil for a statement without a plan.
+func (b *Backend) IsDeniedOnOneServer(p *plan.Plan) bool {
+	// The session checks the objects that a statement names before it plans that.
+	if p == nil {
+		return true
+	}
+	grants := b.account.Load().Grants
+	if b.definer != nil {
+		grants = b.definer.Grants
+	}
+	lacksOwnNeed := slices.ContainsFunc(p.Needs, func(n plan.Need) bool { return !n.IsOfSteps && lacks(grants, n) })
+	hasFurtherNeed := slices.ContainsFunc(p.Needs, func(n plan.Need) bool { return n.IsOfSteps })
+	// One server has then got the whole statement, and has denied it.
+	isUndivided := p.Fast != nil && !hasFurtherNeed
+	return lacksOwnNeed || isUndivided
+}
+
+// lacks reports whether grants do not meet a need on any column.
+func lacks(grants grant.Set, n plan.Need) bool {
+	granted := grants.OnAnyColumn(n.Database, n.Table) | grants.OnAnyColumn(n.Alias.Database, n.Alias.Table)
+	return n.AnyOf != 0 && granted&n.AnyOf == 0
+}
+
 // isServersDenial reports whether a server has found that an account lacks a privilege.
 func isServersDenial(err error) bool {
 	_, isGateways := errcode.Of(err)
@@ -323,10 +347,7 @@ func (b *Backend) isDeniedToDefiner(p *plan.Plan) bool {
 		return false
 	}
 	_, hasOwnSteps := p.Root.(*plan.Interpret) // each of those was checked
-	definerLacksNeed := slices.ContainsFunc(p.Needs, func(n plan.Need) bool {
-		granted := definer.OnAnyColumn(n.Database, n.Table) | definer.OnAnyColumn(n.Alias.Database, n.Alias.Table)
-		return n.AnyOf != 0 && granted&n.AnyOf == 0
-	})
+	definerLacksNeed := slices.ContainsFunc(p.Needs, func(n plan.Need) bool { return lacks(definer, n) })
 	// Whether a query runs as the caller also depends on the protocol; see readsBinary.
 	mayBeCallersQuery := p.Class == plan.Read && !meetsNeeds(caller, p)
 	r := &Statement{b: b, snap: b.Route.Snapshot()}

@@ -532,6 +532,8 @@ func (ins *inserter) appendPartValue(
 	}
 	isStoredNull := v == nil && part.Use.Role == plan.RoleStored
 	switch {
+	case part.Use.CopiesEnum() && exact.IsEnumError(v, typ):
+		return appendEnumError(dst, part.Use.Target)
 	// In flags | VALUES(flags), a SET stands for its bits. Its literal is that number.
 	case isMember && part.AsNumber:
 		number, err := exact.AppendLiteral(nil, v, typ)

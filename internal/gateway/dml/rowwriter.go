@@ -173,10 +173,10 @@ func (w *rowWriter) collect(ctx context.Context) error {
 		}
 
 		// Rows can share a statement if it has the same literals. Two values can have the same text
-		// and still differ in their digits, their bytes or their instant.
+		// and still differ in their digits, their bytes, their instant or their ENUM member.
 		var assigned [][]byte
 		for _, v := range w.target.Values {
-			for _, at := range [...]int{v.At, v.Precise, v.Double, v.Bytes, v.Instant} {
+			for _, at := range [...]int{v.At, v.Precise, v.Double, v.Bytes, v.Instant, v.Member} {
 				assigned = append(assigned, row[cmp.Or(at, v.At)])
 			}
 		}

@@ -44,6 +44,9 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 	if v.Instant != 0 && row[v.Instant] != nil {
 		return r.appendInstant(nil, row[v.Instant])
 	}
+	if v.Member != 0 && exact.IsEnumError(row[v.Member], v.Use.Column) {
+		return appendEnumError(nil, v.Use.Target)
+	}
 	if v.IsOperand {
 		return exact.AppendOperand(nil, text, v.Type)
 	}
@@ -102,6 +105,15 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 	}
 	literal, err := exact.AppendLiteral(nil, text, typ)
 	return fmt.Appendf(nil, format, literal), err
+}
+
+// appendEnumError appends the literal that gives an ENUM column its error value.
+func appendEnumError(dst []byte, column *catalog.Type) ([]byte, error) {
+	literal, ok := exact.EnumError(column)
+	if !ok {
+		return nil, errNoConstant("copying an invalid value to this ENUM")
+	}
+	return append(dst, literal...), nil
 }
 
 // resultType returns what the protocol tells about the type of a column of a result.

@@ -627,6 +627,10 @@ func (s *staging) decode(row *insertRow, cols []wire.Column, values [][]byte) (e
 // compactLiteral is exact.AppendLiteral, but does not double the size of plain text with
 // hexadecimal digits. The statements count against the size of the redo record.
 func compactLiteral(v []byte, typ *catalog.Type) ([]byte, error) {
+	// The staging table has accepted this value, but a strict shard would reject its number.
+	if exact.IsEnumError(v, typ) {
+		return appendEnumError(nil, typ)
+	}
 	// Printable ASCII without quotes and backslashes reads the same in every SQL mode.
 	needsEscape := func(b byte) bool {
 		printable := b >= ' ' && b <= '~'

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
@@ -83,10 +84,12 @@ func missingValue(c *catalog.Column, mode parse.Mode) string {
 		return "NULL"
 	case takesCurrentTime(c):
 		return currentTime
-	// An ENUM gets its error value, which a strict server accepts only as a string.
-	case c.Kind == value.KindEnum && !slices.Contains(c.Values, "0"):
-		return "'0'"
-	case c.Kind.Numeric(), c.Kind == value.KindEnum:
+	case c.Kind == value.KindEnum:
+		if sql, ok := exact.EnumError(&c.Type); ok {
+			return sql
+		}
+		return unknownValue
+	case c.Kind.Numeric():
 		return "0"
 	}
 	return "''"

@@ -200,7 +200,7 @@ func (h codeHost) RunStep(step stored.Step) stored.Outcome {
 		fatal = s.vars.Settle()
 	}
 	out := stored.Outcome{OK: response.ok, Err: response.err, Wrote: s.back.PartsWritten() > written}
-	out.Plan = st.plan
+	out.Plan, out.SQL = st.plan, st.source.sql
 	mayHaveRun := st.plan != nil && !response.wasRefused
 	out.OutlastsRollback = mayHaveRun && !isInterpreted(st.plan) && st.plan.Nontransactional.Table != ""
 	if fatal != nil {

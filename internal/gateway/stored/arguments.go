@@ -78,7 +78,8 @@ func (c *caller) keySQL(s *site) (string, error) {
 func (c *caller) asArgument(text string, arg parse.Expr, parameter *catalog.Type, function string) (string, error) {
 	arg = semantics.Unparen(arg)
 	_, isColumn := arg.(*parse.ColumnRef)
-	mayBeMember := takesNumber(parameter) && isColumn && contains(c.sql.Tree, c.hasMemberColumn)
+	readsMemberNumber := takesNumber(parameter) || parameter.Kind == value.KindEnum
+	mayBeMember := readsMemberNumber && isColumn && contains(c.sql.Tree, c.hasMemberColumn)
 	mayHideDigits := !takesNumber(parameter) && computesNumber(arg) && !c.isString(c.sql, arg)
 	if !mayBeMember && !mayHideDigits {
 		return text, nil
@@ -87,7 +88,10 @@ func (c *caller) asArgument(text string, arg parse.Expr, parameter *catalog.Type
 	switch {
 	case err != nil:
 		return "", err
-	case mayBeMember && isMember(t):
+	case parameter.Kind == value.KindEnum && t.Kind == value.KindEnum:
+		errorValue, err := enumErrorSQL(parameter) // a server copies it from any ENUM field
+		return fmt.Sprintf("IF(%[1]s + 0 = 0, %[2]s, %[1]s)", text, errorValue), err
+	case takesNumber(parameter) && isMember(t):
 		return "(" + text + " + 0)", nil
 	case mayHideDigits && t.Kind == value.KindDecimal && t.Scale > 0:
 		return "", refuse("a computed DECIMAL as an argument that function " + function + " takes as a string")

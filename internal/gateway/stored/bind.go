@@ -68,6 +68,9 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		if ref.Use, err = r.variableUse(d.typ, s, ref, env); err != nil {
 			return nil, err
 		}
+		if d, err = r.withEnumError(d, s, ref, env); err != nil {
+			return nil, err
+		}
 		if d, err = r.withInstant(d, s, ref, env); err != nil {
 			return nil, err
 		}
@@ -120,6 +123,13 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 			// A user variable would give a derived table a TEXT, which becomes a number silently.
 			if !r.mariaDB && isShortString(d.typ) && isColumnOfInnerQuery(s.Tree, ref.Span) {
 				sql = fmt.Sprintf("LEFT(%s, %d)", sql, max(d.typ.Length, 1))
+			}
+			// MariaDB reads a user variable as a number without the warning that a strict mode
+			// needs. A comparison needs the variable itself, or it would convert the collation.
+			isCompared := comparedWith(parentOf(s.Tree, ref.Span), ref.Span) != nil
+			mayBeCut := !d.isNull() && mayBeNoNumber(d) && !isCompared
+			if r.mariaDB && mayBeCut && r.mayBeReadAsNumber(place) {
+				sql = "CONCAT(" + sql + ")"
 			}
 		}
 		if err == nil {

@@ -200,7 +200,8 @@ func (f *frame) instruction(run func() error) (next jump, wasHandled bool, err e
 func (f *frame) endsProgram(err error) bool {
 	// The invoking statement cannot go on once its transaction has been rolled back.
 	hasLostTxn := f.within != "" && !f.back.Tx.Open() && errno.IsLockConflict(backend.ToMySQLError(err))
-	return isFatal(err) || hasLostTxn || f.back.Interrupted() != nil
+	isGatewaysFailure := isFatal(err) || isOnlyGateways(err)
+	return isGatewaysFailure || hasLostTxn || f.back.Interrupted() != nil
 }
 
 // handlerFor returns the handler for a condition, and the position of its block in f.blocks.

@@ -75,6 +75,12 @@ func (ins *inserter) storeUnlessDuplicate(r *row) (isRefused bool, _ error) {
 			assignment += fmt.Sprintf(", %[1]s = %[1]s", value.Ident(c.Name))
 		}
 	}
+	// The shard excuses a missing value only if this statement assigns the column too.
+	for column, c := range ins.def.Columns {
+		if ins.isMissing(r, column) && ins.isExcusedByUpdate(column) {
+			assignment += fmt.Sprintf(", %[1]s = %[1]s", value.Ident(c.Name))
+		}
+	}
 	ok, skippedFor, err := ins.insertStep(sql+" ON DUPLICATE KEY UPDATE "+assignment, r)
 	switch {
 	case err != nil || skippedFor != 0:
@@ -152,7 +158,11 @@ func (ins *inserter) lockDuplicate(r *row) (*row, error) {
 				name = fmt.Sprintf("LEFT(%s, %d)", name, part.Prefix)
 				sql = fmt.Sprintf("LEFT(%s, %d)", sql, part.Prefix)
 			}
-			terms = append(terms, name+" = "+sql)
+			term := name + " = " + sql
+			if c := &ins.def.Columns[column]; hasEmptyMember(&c.Type) {
+				term = sameMemberSQL(c, r.after[column], sql)
+			}
+			terms = append(terms, term)
 		}
 		if len(terms) < len(index.Parts) {
 			continue

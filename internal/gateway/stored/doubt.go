@@ -4,18 +4,28 @@ import (
 	"errors"
 	"regexp"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
-// MySQL converts some variables silently, but warns of or rejects the literals that replace them.
-// No expression has the silent conversion: user variables and subqueries warn too. A condition is
-// in doubt if such a literal may have caused it. Stored code must not act on that condition, so the
-// gateway refuses to start a handler for it or to let the code read it.
+// A condition is in doubt if the gateway cannot tell whether one server would have raised it.
+// Stored code must not act on that condition, so the gateway refuses to start a handler for it or
+// to let the code read it. These are the causes:
+//
+//   - MySQL converts some variables silently, but warns of or rejects the literals that replace
+//     them. No expression has the silent conversion: user variables and subqueries warn too.
+//   - A statement that the gateway takes apart can need more privileges than on one server.
+//   - A statement can evaluate an expression, or call a function, for a row that one server skips.
+//   - MariaDB excuses a missing value in an upsert, but not in the steps that stand for it.
 
 // noteDoubts records which conditions of the running instruction may be due to the literal for d.
 func (r *Runner) noteDoubts(d datum, c place) {
@@ -134,6 +144,114 @@ func isErrorInDoubt(err error) bool {
 	return ok
 }
 
+// markDoubtfulDenial returns the error of a step, as a *doubtfulError if it may report the lack of
+// a privilege that only the gateway needs.
+func (r *Runner) markDoubtfulDenial(out Outcome) error {
+	_, isSignaled := errors.AsType[*signalError](out.Err)
+	isDenial := slices.Contains([]uint16{
+		errno.DatabaseAccessDenied, errno.TableAccessDenied, errno.ColumnAccessDenied, errno.RoutineAccessDenied,
+		errno.InvalidView,
+	}, numberOf(out.Err))
+	// Each statement of a procedure that the gateway runs has been through this function itself.
+	mayBeGateways := isDenial && !isSignaled && !isGatewayCall(out.Plan)
+	if mayBeGateways && !r.back.IsDeniedOnOneServer(out.Plan) {
+		return &doubtfulError{out.Err}
+	}
+	return out.Err
+}
+
+// markDoubtsOfShards marks the conditions of a step that may be due to its running on several
+// shards. raised has all its conditions, and the result replaces out.Err.
+func (r *Runner) markDoubtsOfShards(out Outcome, raised []backend.Warning) error {
+	hasConditions := out.Err != nil || len(raised) > 0
+	if !hasConditions || out.Plan == nil || out.Plan.Root == nil {
+		return out.Err
+	}
+	if _, hasOwnSteps := out.Plan.Root.(*plan.Interpret); hasOwnSteps { // each of those was checked
+		return out.Err
+	}
+	tree, err := parse.Parse(out.SQL, r.back.Mode)
+	if err != nil { // the planner has parsed this text already
+		return out.Err
+	}
+	mayReadMoreRows := contains(tree, func(n parse.Node) bool { return stopsEarly(n, out.SQL) })
+	mayLackExcuse := r.mariaDB && updatesOmittedColumn(props.Body(tree))
+	isInDoubt := func(w backend.Warning) bool {
+		mayBeExcused := mayLackExcuse && w.Code == errno.NoDefault
+		return mayBeExcused || mayReadMoreRows && mayComeFromExpression(w)
+	}
+	for i, w := range raised {
+		raised[i].IsInDoubt = w.IsInDoubt || isInDoubt(w)
+	}
+	if out.Err != nil && !isFatal(out.Err) && isInDoubt(conditionOfError(out.Err)) {
+		return &doubtfulError{out.Err}
+	}
+	return out.Err
+}
+
+// stopsEarly reports whether a node of the statement sql lets one server stop before it has read
+// all rows. Each shard goes on until it has enough rows of its own.
+func stopsEarly(n parse.Node, sql []byte) bool {
+	switch x := n.(type) {
+	case *parse.Subquery:
+		return x.Kind == "EXISTS"
+	case *parse.SelectStmt:
+		return len(x.From) > 0 && leavesOutRows(x.Limit, sql)
+	case parse.Query:
+		return leavesOutRows(semantics.ClausesOf(x).Limit, sql)
+	case *parse.UpdateStmt:
+		return leavesOutRows(x.Limit, sql)
+	case *parse.DeleteStmt:
+		return leavesOutRows(x.Limit, sql)
+	}
+	return false
+}
+
+// leavesOutRows reports whether a clause of sql, which may be nil, can keep some rows but not all.
+func leavesOutRows(limit *parse.Limit, sql []byte) bool {
+	if limit == nil || limit.Count == nil {
+		return limit != nil
+	}
+	count, err := strconv.ParseUint(string(limit.Count.Range().Text(sql)), 10, 64)
+	return err != nil || count != 0 && count != allRows
+}
+
+// mayComeFromExpression is false for the conditions that are known not to arise while a server
+// evaluates an expression for a row.
+func mayComeFromExpression(w backend.Warning) bool {
+	isOfStatement := slices.Contains([]uint16{
+		errno.NoData, errno.TooManyRows, errno.OperandColumns, errno.ValueCount, errno.ReadOnlyTransaction,
+		errno.MixOfTwoCollations, errno.MixOfThreeCollations, errno.MixOfCollations,
+		errno.Deadlock, errno.LockWaitTimeout, errno.LockNoWait,
+	}, w.Code)
+	isOfStoredRow := slices.Contains([]uint16{
+		errno.DataTooLong, errno.DataTruncated, errno.ColumnOutOfRange, errno.IncorrectValue, errno.NoDefault,
+		errno.CheckViolated,
+	}, w.Code)
+	hasClass := func(class errno.Class) bool { return strings.HasPrefix(w.State, string(class)) }
+	isOfSchema := hasClass(errno.ClassConstraint) || hasClass(errno.ClassSyntaxOrAccess)
+	return !isOfStatement && !isOfStoredRow && !isOfSchema
+}
+
+// updatesOmittedColumn reports whether a statement is an upsert of VALUES whose UPDATE clause
+// assigns a column that its rows omit; see inserter.isExcusedByUpdate.
+func updatesOmittedColumn(tree parse.Statement) bool {
+	insert, _ := tree.(*parse.InsertStmt)
+	if insert == nil || insert.Query != nil {
+		return false
+	}
+	isGiven := map[string]bool{}
+	for _, column := range insert.Columns {
+		isGiven[strings.ToLower(column.Name)] = true
+	}
+	for _, a := range insert.Set {
+		isGiven[strings.ToLower(a.Column.Name.Name)] = true
+	}
+	return slices.ContainsFunc(insert.OnDuplicate, func(a parse.Assignment) bool {
+		return !isGiven[strings.ToLower(a.Column.Name.Name)]
+	})
+}
+
 // runWithDoubts runs an instruction, and marks those of its conditions that are in doubt.
 func (r *Runner) runWithDoubts(run func() error) error {
 	outer := r.doubts
@@ -154,5 +272,5 @@ func isConditionInDoubt(w backend.Warning) bool { return w.IsInDoubt }
 
 // refuseDoubtful returns the refusal of a use, such as "a handler", of a condition in doubt.
 func refuseDoubtful(use string, w backend.Warning) error {
-	return refuse(use + " for a condition that MySQL may not raise for a variable (" + w.Text + ")")
+	return refuse(use + " for a condition that a single server may not raise (" + w.Text + ")")
 }

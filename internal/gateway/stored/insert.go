@@ -170,6 +170,16 @@ func (ins *inserter) resolveIntervals() error {
 	return ins.run(Step{SQL: query.Text}).Err
 }
 
+// isExcusedByUpdate reports whether MariaDB lets the rows of an upsert omit a column without a
+// default, because the UPDATE clause assigns it. A new row then silently gets the implicit default.
+func (ins *inserter) isExcusedByUpdate(column int) bool {
+	isAssigned := slices.ContainsFunc(ins.x.OnDuplicate, func(a parse.Assignment) bool {
+		return ins.def.ColumnIndex(a.Column.Name.Name) == column
+	})
+	checksBeforeRows := ins.x.Query == nil && !ins.defersNulls("INSERT")
+	return ins.mariaDB && checksBeforeRows && isAssigned
+}
+
 // checkDefaults reports the columns that get no value, where MariaDB does so before the first row.
 func (ins *inserter) checkDefaults() error {
 	waitsForTriggers := ins.x.Query == nil && ins.defersNulls("INSERT")
@@ -180,6 +190,7 @@ func (ins *inserter) checkDefaults() error {
 		c := &ins.def.Columns[column]
 		switch {
 		case !lacksDefault(c), column == ins.auto, slices.Contains(ins.columns, column):
+		case ins.isExcusedByUpdate(column):
 		case ins.isStrict:
 			return errNoDefault(c.Name)
 		default:

@@ -120,6 +120,9 @@ func (r *Runner) maskError(err error) error {
 	if undone, isUndone := errors.AsType[*undoneError](err); isUndone {
 		masked = &undoneError{masked, undone.what}
 	}
+	if isErrorInDoubt(err) {
+		masked = &doubtfulError{masked}
+	}
 	if errors.Is(err, ErrSessionEnds) {
 		masked = errors.Join(masked, ErrSessionEnds)
 	}

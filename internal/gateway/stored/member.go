@@ -3,6 +3,7 @@ package stored
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -53,6 +54,29 @@ func (r *Runner) variableUse(t *catalog.Type, s *program.SQL, ref program.Ref, e
 		return program.Operand, err
 	}
 	return ref.Use, err
+}
+
+// withEnumError returns d, unless it is the error value of an ENUM that a server copies to the ENUM
+// parameter of a function. It then returns a string that gives the parameter that value.
+func (r *Runner) withEnumError(d datum, s *program.SQL, ref program.Ref, env environment) (datum, error) {
+	if !d.isEnumError() {
+		return d, nil
+	}
+	isEnum := func(t *catalog.Type) bool { return t != nil && t.Kind == value.KindEnum }
+	// Such a string cannot stand for an item, because other clauses may read its text by an alias.
+	if query, position := itemAt(s.Tree, ref.Span); query != nil {
+		receiver, err := r.receiverOf(s, query, position, env)
+		if isEnum(receiver) {
+			err = refuse("a query that copies the invalid value of an ENUM variable to another ENUM")
+		}
+		return d, err
+	}
+	call, isArgument := parentOf(s.Tree, ref.Span).(*parse.FuncCall)
+	if !isArgument || !props.IsStored(call, r.back.Mode) || !isEnum(r.parameterAt(call, ref.Span)) {
+		return d, nil
+	}
+	literal, err := enumErrorSQL(r.parameterAt(call, ref.Span))
+	return textDatum(strings.Trim(literal, "'")), err
 }
 
 // itemAt returns the SELECT that has the expression at a place as an item, or nil.
@@ -308,14 +332,16 @@ func isCondition(parent parse.Node, at parse.Span) bool {
 	return false
 }
 
-// hasNumericParameter reports whether a call of a stored function passes the argument at a place to
-// a parameter of a numeric type.
-func (r *Runner) hasNumericParameter(call *parse.FuncCall, at parse.Span) bool {
+// parameterAt returns the type of the parameter to which a call of a stored function passes the
+// argument at a place, or nil if it is unknown.
+func (r *Runner) parameterAt(call *parse.FuncCall, at parse.Span) *catalog.Type {
 	database := r.databaseOf(parse.TableName{Schema: call.Schema})
 	def := r.back.Route.Snapshot().Catalog.Database(database).Function(call.Name)
 	i := slices.IndexFunc(call.Args, func(e parse.Expr) bool { return semantics.Unparen(e).Range() == at })
-	isKnown := def != nil && i >= 0 && i < len(def.Params)
-	return isKnown && takesNumber(&def.Params[i].Type)
+	if def == nil || i < 0 || i >= len(def.Params) {
+		return nil
+	}
+	return &def.Params[i].Type
 }
 
 // computesWith reports whether parent reads its operand at a place as a number, whatever its type.
@@ -331,7 +357,7 @@ func (r *Runner) computesWith(parent parse.Node, s *program.SQL, at parse.Span) 
 			"ABS", "SIGN", "ROUND", "FLOOR", "CEIL", "CEILING", "TRUNCATE", "MOD", "SQRT", "POW", "POWER", "SUM", "AVG",
 		}
 		if props.IsStored(x, r.back.Mode) {
-			return r.hasNumericParameter(x, at)
+			return takesNumber(r.parameterAt(x, at))
 		}
 		takesText := slices.Contains([]string{"HEX", "CAST", "CONVERT"}, x.Name)
 		isInteger := !takesText && r.isReadAsInteger(s, at)

@@ -126,10 +126,7 @@ func (c *caller) functionOf(n parse.Node) *plan.Routine {
 
 func (c *caller) findSites() (err error) {
 	query, _ := c.sql.Tree.(*parse.SelectStmt)
-	c.hasOneRow = query != nil && len(query.From) == 0 && !contains(query, func(n parse.Node) bool {
-		inner, isQuery := n.(parse.Query)
-		return isQuery && inner != parse.Query(query) && contains(inner, c.isCall)
-	})
+	c.hasOneRow = query != nil && len(query.From) == 0 && !c.hasCallInInnerQuery(query)
 	if c.hasOneRow { // other clauses can name the items, and so repeat them
 		isFiltered := query.Where != nil || query.Having != nil
 		c.hasOneRow = !isFiltered && query.GroupBy == nil && query.OrderBy == nil
@@ -523,6 +520,16 @@ func (c *caller) call(s *site, key string) error {
 	if err == nil {
 		result, err = c.callFunction(s.function, arguments, c.st.Plan.Tables)
 	}
+	// The arguments of one call can come from the NULL that has stood for the result of another.
+	isCertainlyNeeded := len(c.sites) == 1 && !s.isConstant && c.callsForSameRows()
+	if !c.hasOneRow && !isCertainlyNeeded {
+		for i := raised; i < len(c.raised); i++ {
+			c.raised[i].IsInDoubt = true
+		}
+	}
+	if err != nil && !isFatal(err) && !c.callsForSameRows() {
+		err = &doubtfulError{err}
+	}
 	canWait := s.function.IsPure && c.back.Tx.Open() // until the query turns out to need this result
 	switch {
 	case err != nil && (isFatal(err) || !canWait):
@@ -537,6 +544,28 @@ func (c *caller) call(s *site, key string) error {
 		return c.back.TryReserveMemory(len(key) + result.size())
 	}
 	return nil
+}
+
+// callsForSameRows reports whether the shards are known to evaluate the calls for the same rows as
+// one server. That server stops at a LIMIT, and skips the unused rows and columns of a view.
+func (c *caller) callsForSameRows() bool {
+	query, _ := c.sql.Tree.(*parse.SelectStmt)
+	if query = unwrapped(query); c.hasOneRow || query == nil {
+		return c.hasOneRow
+	}
+	readsOneTable := len(query.From) == 0
+	if len(query.From) == 1 {
+		_, readsOneTable = query.From[0].(*parse.TableRef)
+	}
+	dropsRowsLater := query.Having != nil || stopsEarly(query, c.sql.Text)
+	return readsOneTable && !c.hasCallInInnerQuery(query) && !dropsRowsLater
+}
+
+func (c *caller) hasCallInInnerQuery(query *parse.SelectStmt) bool {
+	return contains(query, func(n parse.Node) bool {
+		inner, isQuery := n.(parse.Query)
+		return isQuery && inner != parse.Query(query) && contains(inner, c.isCall)
+	})
 }
 
 // keepLocksReads keeps the arguments of a function from being taken for an expression of a

@@ -288,6 +288,18 @@ func toTypes(types ...*catalog.Type) func(int) []*catalog.Type {
 
 const allRows = uint64(math.MaxUint64)
 
+// exactRows names the CTE in which read wraps a query, to select the exact forms of its columns.
+const exactRows = "pelorus_rows"
+
+// unwrapped returns the query that read has wrapped in exactRows, or else query itself.
+func unwrapped(query *parse.SelectStmt) *parse.SelectStmt {
+	isWrapper := query != nil && query.With != nil && query.With.CTEs[0].Name.Name == exactRows
+	if isWrapper {
+		return onlySelect(query.With.CTEs[0].Query)
+	}
+	return query
+}
+
 // read returns the exact values of a query.
 func (r *Runner) read(q reading) (_ *rowSet, err error) {
 	restoreResults, err := r.vars.ShowCharsets()
@@ -599,7 +611,7 @@ func (r *Runner) exactQuery(
 	for i := range originals {
 		names = append(names, fmt.Sprint("original", i))
 	}
-	return fmt.Appendf(nil, "WITH pelorus_rows (%s) AS (%s) SELECT %s FROM pelorus_rows LIMIT %d",
+	return fmt.Appendf(nil, "WITH "+exactRows+" (%s) AS (%s) SELECT %s FROM "+exactRows+" LIMIT %d",
 		strings.Join(names, ", "), sql, strings.Join(items, ", "), allRows), width, nil
 }
 

@@ -298,6 +298,7 @@ func (f *frame) returnParameters(
 		switch {
 		case param.Mode == "IN":
 		case targets[i] != program.Target{}:
+			d.isField = true // a server copies the parameter's field
 			if err := f.assignTarget(targets[i], d); err != nil {
 				return err
 			}

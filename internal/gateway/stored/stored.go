@@ -80,6 +80,8 @@ type Outcome struct {
 	OutlastsRollback bool
 	// Plan is that of the statement, or nil if the session has run it without one.
 	Plan *plan.Plan
+	// SQL is the text that has run. For EXECUTE, that is the prepared statement with its values.
+	SQL []byte
 }
 
 // Last has the values of LAST_INSERT_ID(), ROW_COUNT() and FOUND_ROWS(), and the warnings.
@@ -311,6 +313,9 @@ func (r *Runner) run(step Step) Outcome {
 	}
 	out := r.runMasked(step)
 	out.Err = markMiswritten(out.Err, step.SQL, r.back.Mode)
+	if out.Err != nil {
+		out.Err = r.markDoubtfulDenial(out)
+	}
 	if out.OutlastsRollback {
 		r.lastingWrites++
 	}
@@ -322,6 +327,7 @@ func (r *Runner) run(step Step) Outcome {
 	case out.Err != nil, out.OK.Warnings > 0:
 		r.warn(r.session.Last().Warnings...)
 	}
+	out.Err = r.markDoubtsOfShards(out, r.raised[earlier:])
 	if out.Err == nil && readsSeveralShards(out.Plan) {
 		markOrder(r.raised[earlier:], dml.OtherOrder)
 	}

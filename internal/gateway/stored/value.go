@@ -92,6 +92,26 @@ func survivesUnicode(charset string) bool {
 // hasEmptyMember reports whether two values of an ENUM or SET can have the same text.
 func hasEmptyMember(t *catalog.Type) bool { return slices.Contains(t.Values, "") }
 
+// isEnumError reports whether d is the value with the number 0, which an ENUM has instead of an
+// invalid one. Its text is empty.
+func (d datum) isEnumError() bool {
+	if d.isNull() || d.typ == nil || d.typ.Kind != value.KindEnum {
+		return false
+	}
+	if d.number != nil {
+		return string(d.number) == "0"
+	}
+	return len(d.data) == 0 && !hasEmptyMember(d.typ)
+}
+
+// enumErrorSQL returns a literal that gives an ENUM column its error value without a condition.
+func enumErrorSQL(column *catalog.Type) (string, error) {
+	if sql, ok := exact.EnumError(column); ok {
+		return sql, nil
+	}
+	return "", refuse("an invalid value for an ENUM whose members include every spelling of zero")
+}
+
 // literal returns SQL for d in a context. column is the type of the column that the value is stored
 // in or compared with, or nil. isExact is false for a string that needs its collation there.
 func (d datum) literal(use program.Use, column *catalog.Type, mariaDB bool) (sql string, isExact bool, err error) {
@@ -109,7 +129,10 @@ func (d datum) literal(use program.Use, column *catalog.Type, mariaDB bool) (sql
 	}
 	asNumber := use == program.Operand || isPlain && takesNumber(column)
 	needsWarning := use == program.Operand && isShortString(t) && !mariaDB
+	storesInEnum := use == program.Stored && column != nil && column.Kind == value.KindEnum
 	switch {
+	case storesInEnum && d.isField && d.isEnumError(): // a server copies it from any ENUM field
+		sql, err = enumErrorSQL(column)
 	case isText(t):
 		if t.Kind != value.KindString && asNumber {
 			return d.memberNumber()

@@ -397,11 +397,9 @@ func (w *writer) isColumn(n parse.Node) bool {
 // it.
 func (w *writer) valueSQL(d datum, column int, use program.Use) (string, error) {
 	t := &w.def.Columns[column].Type
-	// The conversion has left the ENUM's error value. A strict server accepts that only as '0'.
-	isEmptyEnum := d.typ == t && t.Kind == value.KindEnum && d.hasSameBytes(textDatum(""))
-	isAmbiguous := slices.Contains(t.Values, "") || slices.Contains(t.Values, "0")
-	if use == program.Stored && isEmptyEnum && !isAmbiguous {
-		return "'0'", nil
+	// A conversion has left this value, and has already raised the condition for it.
+	if use == program.Stored && d.typ == t && d.isEnumError() {
+		return enumErrorSQL(t)
 	}
 	d, err := w.asClock(d, use)
 	if err != nil {
@@ -409,6 +407,21 @@ func (w *writer) valueSQL(d datum, column int, use program.Use) (string, error) 
 	}
 	sql, _, err := d.literal(use, t, w.mariaDB)
 	return sql, err
+}
+
+// sameMemberSQL returns the condition that an ENUM or SET column with an empty member has the value
+// d, whose literal is sql. The text alone cannot tell that member from the value with the number 0.
+func sameMemberSQL(c *catalog.Column, d datum, sql string) string {
+	name := value.Ident(c.Name)
+	switch {
+	case string(d.number) == "0": // a search of an index for its text would find the member
+		return "(" + name + " | 0) = 0"
+	case d.number != nil:
+		return fmt.Sprintf("%[1]s = %[2]s AND (%[1]s | 0) = %[3]s", name, sql, d.number)
+	case c.Kind == value.KindEnum: // d was assigned as the text of a member
+		return fmt.Sprintf("%[1]s = %[2]s AND (%[1]s | 0) <> 0", name, sql)
+	}
+	return name + " = " + sql
 }
 
 // whereKey returns the condition for the row that has the values.
@@ -428,8 +441,8 @@ func (w *writer) whereKey(values []datum) (string, error) {
 		switch {
 		case d.isNull() && c.Nullable:
 			terms = append(terms, name+" IS NULL")
-		case hasEmptyMember(&c.Type) && d.number != nil:
-			terms = append(terms, name+" = "+sql, "("+name+" | 0) = "+string(d.number))
+		case hasEmptyMember(&c.Type) && !d.isNull():
+			terms = append(terms, sameMemberSQL(c, d, sql))
 		case w.isKeyless && !d.isNull() && c.Kind == value.KindJSON:
 			if sql, err = exact.SameJSON(name, d.data); err != nil {
 				return "", err

@@ -8,6 +8,7 @@ CREATE TABLE flag (id INT PRIMARY KEY, k INT, b BIT(8)) /*!999999 SHARD BY (id) 
 CREATE TABLE stamp (id INT PRIMARY KEY, k INT UNIQUE, at TIMESTAMP(3) NULL DEFAULT '2020-02-29 12:00:00.5', since TIMESTAMP NOT NULL DEFAULT '1970-01-02 00:00:01') /*!999999 SHARD BY (id) */
 CREATE TABLE clock (id INT PRIMARY KEY, c TIME, y YEAR) /*!999999 SHARD BY (id) */
 CREATE TABLE dated (id INT PRIMARY KEY, k INT, d DATE, dt DATETIME(3), at TIMESTAMP NULL) /*!999999 SHARD BY (id) */
+CREATE TABLE choice (id INT PRIMARY KEY, digit ENUM('0', '1'), blank ENUM('a', '') UNIQUE, plain ENUM('a', 'b')) /*!999999 SHARD BY (id) */
 CREATE TABLE parent (id INT PRIMARY KEY) /*!999999 SHARD BY (id) */
 CREATE TABLE child (id INT PRIMARY KEY, p INT NOT NULL, k INT NOT NULL UNIQUE, FOREIGN KEY (p) REFERENCES parent (id)) /*!999999 SHARD BY (id) */
 INSERT INTO parent VALUES (1), (4)
@@ -779,7 +780,7 @@ CALL p('2020-13-45')
 
 @section a VARCHAR that is no number as a count
 SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p(c VARCHAR(20)) BEGIN DECLARE a VARCHAR(99) DEFAULT ''; DECLARE x VARCHAR(99); DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET a = CONCAT(a, 'E'); DECLARE CONTINUE HANDLER FOR SQLWARNING SET a = CONCAT(a, 'W'); SET x = REPEAT('a', c); SET a = CONCAT(a, 1); SET x = LPAD('a', c, 'b'); SET a = CONCAT(a, 2); SET x = ELT(c, 'a'); SET a = CONCAT(a, 3); SET x = CHAR(c); SET a = CONCAT(a, 4); SET x = SEC_TO_TIME(c); SET a = CONCAT(a, 5); SET x = FROM_UNIXTIME(c); SET a = CONCAT(a, 6); SET x = CAST(c AS DECIMAL(9, 2)); SET a = CONCAT(a, 7); SET x = DATE'2020-01-01' + INTERVAL c SECOND; SET a = CONCAT(a, 8); SET x = LEFT('abc', IF(1, c, '')); SET a = CONCAT(a, 9); SET x = SUBSTRING('abc', c); SELECT a, x, COUNT(*) FROM t; END
-@mysql CALL p('12abc')
+CALL p('12abc')
 CALL p('12')
 
 @section a VARCHAR that is no number in a derived table or an aggregate
@@ -806,3 +807,84 @@ SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p(c VARCHAR(10)) BEGIN DECLARE x 
 @section refused bit aggregate of a binary variable on MySQL
 SET sql_mode = ''; CREATE PROCEDURE p(c VARBINARY(10)) SELECT HEX(BIT_OR(c)), COUNT(*) FROM t
 @mysql CALL p(NULL)
+
+@section an upsert omits a column that its UPDATE clause assigns
+SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g AFTER INSERT ON t FOR EACH ROW INSERT INTO v VALUES (NEW.id + NEW.k + 10)
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p(n INT) BEGIN DECLARE a INT DEFAULT 0; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET a = 1; INSERT INTO t (id) VALUES (n) ON DUPLICATE KEY UPDATE k = 5; SELECT a; END
+CALL p(1)
+CALL p(2)
+SET sql_mode = ''
+INSERT INTO t (id) VALUES (4), (5) ON DUPLICATE KEY UPDATE k = k + 1
+
+@section a lenient trigger gives an ENUM an invalid value
+SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON choice FOR EACH ROW BEGIN SET NEW.digit = 'bad', NEW.blank = 'bad', NEW.plain = 'bad'; INSERT INTO v VALUES (NEW.id + 10); END
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET @i = 1; INSERT INTO choice (id) VALUES (4); END
+CALL p()
+SELECT id, digit + 0, blank + 0, plain + 0 FROM choice ORDER BY id
+
+@section a trigger reads the invalid value of an ENUM with an empty member
+SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g BEFORE INSERT ON choice FOR EACH ROW INSERT INTO v VALUES (NEW.id * 10 + NEW.blank + NEW.digit)
+SET sql_mode = ''
+INSERT INTO choice VALUES (1, 'bad', 'bad', 'bad'), (4, '0', '', 'a')
+SELECT id, digit + 0, blank + 0, plain + 0 FROM choice ORDER BY id
+
+@section a variable has the invalid value of an ENUM
+SET sql_mode = ''; CREATE PROCEDURE q(OUT e ENUM('a', '')) SET e = 'bad'
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE e ENUM('a', ''); DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET @i = 1; CALL q(e); INSERT INTO choice VALUES (1, e, e, e), (4, e, NULL, e); END
+CALL p()
+SELECT id, digit + 0, blank + 0, plain + 0 FROM choice ORDER BY id
+
+@section refused handler for a function that fails for a row which a view skips
+SET sql_mode = 'TRADITIONAL'; CREATE FUNCTION f(n INT) RETURNS INT READS SQL DATA RETURN (SELECT id FROM t WHERE k = n DIV 2 OR id = n)
+SET sql_mode = 'TRADITIONAL'; CREATE VIEW w AS SELECT id, f(k) AS x FROM u
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE n INT; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET n = -1; SELECT x INTO n FROM w WHERE id + 0 = 1; SELECT n; END
+CALL p()
+
+@section a handler for a function that fails for a selected row
+SET sql_mode = 'TRADITIONAL'; CREATE FUNCTION f(n INT) RETURNS INT READS SQL DATA RETURN (SELECT id FROM t WHERE k = n DIV 2 OR id = n)
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE n INT; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET n = -1; SELECT SUM(f(k)) INTO n FROM u; SELECT n; END
+CALL p()
+
+@section an upsert tells the invalid value of an ENUM from its empty member
+SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON choice FOR EACH ROW INSERT INTO v VALUES (NEW.id + 10)
+SET sql_mode = ''
+INSERT INTO choice (id, blank) VALUES (1, 'bad'), (4, '')
+INSERT INTO choice (id, blank) VALUES (5, 'bad') ON DUPLICATE KEY UPDATE plain = 'a'
+INSERT INTO choice (id, blank) VALUES (6, '') ON DUPLICATE KEY UPDATE plain = 'b'
+
+@section the invalid value of an ENUM as an argument
+SET sql_mode = ''; CREATE PROCEDURE q(OUT e ENUM('a', '')) SET e = 'bad'
+SET sql_mode = 'TRADITIONAL'; CREATE FUNCTION f(e ENUM('a', '')) RETURNS INT READS SQL DATA RETURN e + (SELECT COUNT(*) FROM t)
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE e ENUM('a', ''); CALL q(e); INSERT INTO choice (id, blank, plain) VALUES (4, e, e); SELECT f(e); END
+CALL p()
+SELECT id, blank + 0, plain + 0, f(blank), f(plain) FROM choice
+
+@section statements across shards copy the invalid value of an ENUM
+INSERT IGNORE INTO choice VALUES (1, 'bad', NULL, 'bad'), (2, '1', NULL, 'b')
+SET sql_mode = 'TRADITIONAL'
+INSERT INTO choice (id, digit, plain) SELECT id + 3, digit, plain FROM choice
+UPDATE choice a JOIN choice b ON a.id = b.id - 2 SET a.blank = b.plain, a.digit = b.digit WHERE a.id = 2
+SELECT id, digit + 0, blank + 0, plain + 0 FROM choice ORDER BY id
+UPDATE choice SET blank = NULL
+INSERT IGNORE INTO choice (id, plain) VALUES (1, 'bad') ON DUPLICATE KEY UPDATE id = 6, blank = VALUES(plain)
+SELECT id, digit + 0, blank + 0, plain + 0 FROM choice ORDER BY id
+
+@section refused handler for an expression of a row beyond the LIMIT
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE n INT; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET n = -1; SELECT k + 9223372036854775804 > 0 INTO n FROM u ORDER BY id LIMIT 1; SELECT n; END
+CALL p()
+
+@section refused handler for an expression of a row that EXISTS skips
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE n INT; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET n = -1; SET n = EXISTS (SELECT 1 FROM u WHERE k + 9223372036854775804 > 0); SELECT n; END
+CALL p()
+
+@section refused handler for an upsert across shards that omits a column on MariaDB
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET @i = 1; INSERT INTO t (id) VALUES (1) ON DUPLICATE KEY UPDATE k = 7, id = 7; END
+CALL p()
+
+@section refused handler for a dynamic upsert across shards that omits a column on MariaDB
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET @i = 1; PREPARE s FROM 'INSERT INTO t (id) VALUES (1) ON DUPLICATE KEY UPDATE k = 7, id = 7'; EXECUTE s; END
+CALL p()
+
+@section refused invalid value of an ENUM as an item
+SET sql_mode = ''; CREATE PROCEDURE p() BEGIN DECLARE e ENUM('a', ''); SET e = 'bad'; INSERT INTO choice (id, plain) SELECT id + 3, e AS x FROM u HAVING x = ''; END
+CALL p()

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -89,6 +90,7 @@ type SelectedValue struct {
 	Padded  bool          // a quotient that is stored as text, with a multiple of nine decimals
 	Bytes   int           // the value's stored bytes, followed by a column with their character set
 	Instant int           // the result of exact.LaterInstant for a TIMESTAMP
+	Member  int           // the result of exact.Select for an ENUM, if Use.CopiesEnum
 	// IsOperand is true if the constant needs the collation or precision of Type.
 	IsOperand bool
 	// IsDocument is true for a JSON value of MySQL. Bytes then has the result of exact.Select.
@@ -157,6 +159,14 @@ type ValueUse struct {
 	// MayBeParsed is true within a function that may take the format of its result from a constant
 	// string. FROM_UNIXTIME('1') has no decimals, but that of a column has six.
 	MayBeParsed bool
+}
+
+// CopiesEnum reports whether an assignment copies one ENUM column to another. A server then keeps
+// the error value, and raises no condition for it. Its empty text would be rejected in a strict
+// mode, or become the member with that text.
+func (u ValueUse) CopiesEnum() bool {
+	isEnum := func(t *catalog.Type) bool { return t != nil && t.Kind == value.KindEnum }
+	return u.Role == RoleStored && isEnum(u.Column) && isEnum(u.Target)
 }
 
 // Inputs implements Op.

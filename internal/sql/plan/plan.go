@@ -188,6 +188,9 @@ type Need struct {
 	// as the key of a lookup, so they must be among them. Each name ends with a zero byte.
 	ByColumn bool
 	Columns  string
+	// IsOfSteps is set if the statement itself does not name the object with this privilege, but
+	// the steps of its plan use it. One server would not require it.
+	IsOfSteps bool
 }
 
 // Refs returns the values of a ByValue destination, one per column.

@@ -659,6 +659,10 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, needs valueNeeds) *plan.Te
 		selected.Double = len(p.items)
 		p.items = append(p.items, plan.Wrap("", text, " * 1e0"))
 	}
+	if needs.use.CopiesEnum() {
+		selected.Member = len(p.items)
+		p.items = append(p.items, transferText(text, needs.use.Column))
+	}
 	if needs.instant {
 		selected.Instant = len(p.items)
 		p.items = append(p.items, plan.Substitute(exact.LaterInstant("?"), text))

@@ -435,7 +435,7 @@ func Require(p *plan.Plan, named []plan.Need) {
 		t = cmp.Or(t.Source, t)
 		object := grant.Object{Database: t.Database.Name, Table: t.Name}
 		if !slices.ContainsFunc(named, func(n plan.Need) bool { return n.Object == object && n.AnyOf == privilege }) {
-			p.Needs = append(p.Needs, plan.Need{Object: object, AnyOf: privilege})
+			p.Needs = append(p.Needs, plan.Need{Object: object, AnyOf: privilege, IsOfSteps: true})
 		}
 	})
 	// The remaining tables are inside views. If a server evaluates the view, the definer's rights
@@ -443,7 +443,7 @@ func Require(p *plan.Plan, named []plan.Need) {
 	covered := p.Needs
 	readsViewTables := gathers(p.Root)
 	for _, qualified := range p.OwnTables() {
-		var need plan.Need
+		need := plan.Need{IsOfSteps: true}
 		need.Database, need.Table, _ = strings.Cut(qualified, ".")
 		isCovered := slices.ContainsFunc(covered, func(n plan.Need) bool { return n.Object == need.Object })
 		if isCovered || isCopy[qualified] {
