@@ -177,11 +177,11 @@ func (b *fixture) definers(t *testing.T) {
 			"CREATE TABLE watched (id INT PRIMARY KEY, v INT) SHARD BY (id)",
 			"INSERT INTO crate VALUES (1, 1)", "INSERT INTO watched VALUES (1, 1)",
 			"CREATE TRIGGER watch AFTER UPDATE ON watched FOR EACH ROW UPDATE crate SET v = v + 1",
-			"CREATE VIEW pairs AS SELECT a.id FROM crate a JOIN watched b ON a.v + 0 = b.v + 0")
+			"CREATE VIEW twins AS SELECT a.id FROM crate a JOIN watched b ON a.v + 0 = b.v + 0")
 		b.confinedUser(t, "mover", "shop", "SELECT, UPDATE ON shop.crate", "UPDATE ON shop.watched",
-			"SELECT ON shop.pairs", "CREATE ROUTINE, EXECUTE ON shop.*")
+			"SELECT ON shop.twins", "CREATE ROUTINE, EXECUTE ON shop.*")
 		// One server would run all but the first. Across shards, the definer lacks a privilege.
-		statements := []string{"DELETE FROM crate", "UPDATE watched SET v = 2", "SELECT COUNT(*) FROM pairs"}
+		statements := []string{"DELETE FROM crate", "UPDATE watched SET v = 2", "SELECT COUNT(*) FROM twins"}
 		for i, statement := range statements {
 			expectAll(t, root, fmt.Sprintf("CREATE DEFINER = mover PROCEDURE attempt%d() BEGIN "+
 				"DECLARE EXIT HANDLER FOR SQLEXCEPTION SELECT 'caught'; DO (SELECT COUNT(*) FROM crate); %s; END",
