@@ -94,6 +94,9 @@ func (r *outsideReplica) start(s *soak) {
 		return err
 	})
 	r.journal = r.openJournal()
+	// Between its two statements, Follow leaves a replica that the watcher would take for stopped.
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	f.Follow(source)
 }
 
