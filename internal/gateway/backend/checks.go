@@ -19,9 +19,11 @@ import (
 	"unicode"
 
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/spill"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -48,6 +50,8 @@ const (
 	maxSources = 1000
 	// firstCheckTimeout is when the gateway suspects that a check waits for a table.
 	firstCheckTimeout = 100 * time.Millisecond
+	// tableWaitInterval is how often it then asks the server whether the check does.
+	tableWaitInterval = 25 * time.Millisecond
 	// checkTimeout limits one query.
 	checkTimeout = 30 * time.Second
 )
@@ -174,7 +178,8 @@ func (b *Backend) saveChecks(p *ShardSession) (err error) {
 	}
 	if err != nil {
 		cause := fmt.Sprint("error ", errno.Of(err)) // a server's message can show values
-		if errors.Is(err, keyed.ErrTooMany) || errors.Is(err, keyed.ErrRandomCascade) {
+		isTooComplex := errors.Is(err, keyed.ErrTooMany) || errors.Is(err, keyed.ErrRandomCascade)
+		if isTooComplex || errors.Is(err, errBlockedByDDL) {
 			cause = err.Error()
 		}
 		b.cfg.Log.Info("txn_unchecked", "shard", p.name(), "cause", cause)
@@ -294,31 +299,64 @@ func (r *rowReader) runQueued() error {
 func (r *rowReader) unlessBlocked(query string, f func(rowcheck.Read) error) error {
 	ctx, cancel := context.WithTimeout(r.b.ctx, checkTimeout)
 	defer cancel()
-	run := func(limited string) error {
+	run := func(limited string, isWatched bool) error {
 		return f(func(view rowcheck.View, row func([][]byte)) error {
 			if view == rowcheck.OwnView {
 				return r.readInTxn(query, row)
 			}
-			return r.readBesideTxn(ctx, view, limited, row)
+			return r.readBesideTxn(ctx, view, limited, isWatched, row)
 		})
 	}
 	if r.b.cfg.MariaDB {
-		return run("SET STATEMENT lock_wait_timeout = 0 FOR " + query)
+		return run("SET STATEMENT lock_wait_timeout = 0 FOR "+query, false)
 	}
 	// MySQL's shortest wait for a table is a second, after which a cutover would have given up.
 	hint := fmt.Sprintf("SELECT /*+ MAX_EXECUTION_TIME(%d) */", firstCheckTimeout.Milliseconds())
-	err := run(hint + strings.TrimPrefix(query, "SELECT"))
+	err := run(hint+strings.TrimPrefix(query, "SELECT"), false)
 	if !errno.Is(err, errno.QueryTimeout) || r.hasLostTxn.Load() {
 		return err
 	}
-	const selectWaiter = "SELECT ID FROM information_schema.PROCESSLIST WHERE STATE LIKE 'Waiting for table%' LIMIT 1"
-	if waiters, listErr := listRecords(ctx, r.p.server, selectWaiter); listErr != nil || len(waiters) > 0 {
-		return err
-	}
-	return run(query)
+	// The query may only have been slow. DDL that waits for another table is no reason to give up.
+	return run(query, true)
 }
 
-func (r *rowReader) readBesideTxn(ctx context.Context, view rowcheck.View, query string, row func([][]byte)) error {
+// errBlockedByDDL means that a check waits for a table, behind DDL that waits for the transaction.
+var errBlockedByDDL = errors.New("DDL is waiting for the table")
+
+// scanUnlessBlocked is rowcheck.Scan, but fails with errBlockedByDDL as soon as the server shows
+// that the query waits for a table. list returns the first column of a query on another connection
+// to that server. After an error, c must be discarded.
+func scanUnlessBlocked(
+	ctx context.Context, c *client.Conn, query string, row func([][]byte),
+	list func(ctx context.Context, query string) ([]string, error),
+) error {
+	selectWaiter := fmt.Sprintf("SELECT ID FROM information_schema.PROCESSLIST "+
+		"WHERE ID = %d AND STATE LIKE 'Waiting for table%%'", c.ConnectionID())
+	scanCtx, stop := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	var cause error
+	watcher.Go(func() {
+		defer stop()
+		for cause == nil && retry.Sleep(scanCtx, tableWaitInterval) == nil {
+			var waiters []string
+			// With scanCtx, the end of the scan would break the connection of this query.
+			if waiters, cause = list(ctx, selectWaiter); len(waiters) > 0 {
+				cause = errBlockedByDDL
+			}
+		}
+	})
+	err := rowcheck.Scan(scanCtx, c, query, row)
+	stop()
+	watcher.Wait()
+	if err != nil {
+		return cmp.Or(cause, err)
+	}
+	return nil
+}
+
+func (r *rowReader) readBesideTxn(
+	ctx context.Context, view rowcheck.View, query string, isWatched bool, row func([][]byte),
+) error {
 	settings := peekCommitted
 	if view == rowcheck.DirtyView {
 		settings = peekUncommitted
@@ -328,8 +366,15 @@ func (r *rowReader) readBesideTxn(ctx context.Context, view rowcheck.View, query
 		return err
 	}
 	defer c.Release()
-	err = rowcheck.Scan(ctx, c.Conn, query, row)
-	if err != nil && isConnBroken(err) {
+	if isWatched {
+		err = scanUnlessBlocked(ctx, c.Conn, query, row, func(ctx context.Context, query string) ([]string, error) {
+			return listRecords(ctx, r.p.server, query)
+		})
+	} else {
+		err = rowcheck.Scan(ctx, c.Conn, query, row)
+	}
+	// An interrupted scan has broken the connection, whatever the cause.
+	if err != nil && (isWatched || isConnBroken(err)) {
 		c.Discard()
 	}
 	return err
