@@ -17,7 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -397,7 +396,9 @@ func (a *action) checkInstants(ctx context.Context) error {
 func (a *action) updateSQL(where []byte) ([]byte, error) {
 	var set []string
 	for i, v := range a.newValues() {
-		literal, err := exact.AppendLiteral(nil, v, &a.from.def.Columns[a.assigned.sources[i]].Type)
+		source := &a.from.def.Columns[a.assigned.sources[i]]
+		target := &a.def.Columns[a.def.ColumnIndex(a.assigned.columns[i])]
+		literal, err := literalToStore(v, &source.Type, &target.Type)
 		if err != nil {
 			return nil, err
 		}

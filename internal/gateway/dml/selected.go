@@ -107,6 +107,16 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 	return fmt.Appendf(nil, format, literal), err
 }
 
+// literalToStore returns the literal that copies v, a result of exact.Select for a column of type
+// source, to a column of type target. An ENUM's error value needs its own literal, because its
+// number would raise a warning, or an error in a strict mode.
+func literalToStore(v []byte, source, target *catalog.Type) ([]byte, error) {
+	if exact.IsEnumError(v, target) {
+		return appendEnumError(nil, target)
+	}
+	return exact.AppendLiteral(nil, v, source)
+}
+
 // appendEnumError appends the literal that gives an ENUM column its error value.
 func appendEnumError(dst []byte, column *catalog.Type) ([]byte, error) {
 	literal, ok := exact.EnumError(column)

@@ -624,13 +624,9 @@ func (s *staging) decode(row *insertRow, cols []wire.Column, values [][]byte) (e
 	return nil
 }
 
-// compactLiteral is exact.AppendLiteral, but does not double the size of plain text with
+// compactLiteral is literalToStore, but does not double the size of plain text with
 // hexadecimal digits. The statements count against the size of the redo record.
 func compactLiteral(v []byte, typ *catalog.Type) ([]byte, error) {
-	// The staging table has accepted this value, but a strict shard would reject its number.
-	if exact.IsEnumError(v, typ) {
-		return appendEnumError(nil, typ)
-	}
 	// Printable ASCII without quotes and backslashes reads the same in every SQL mode.
 	needsEscape := func(b byte) bool {
 		printable := b >= ' ' && b <= '~'
@@ -639,5 +635,5 @@ func compactLiteral(v []byte, typ *catalog.Type) ([]byte, error) {
 	if len(v) > 0 && exact.IsBytes(typ) && !slices.ContainsFunc(v, needsEscape) {
 		return fmt.Appendf(nil, "_%s'%s'", cmp.Or(typ.Charset, "binary"), v), nil
 	}
-	return exact.AppendLiteral(nil, v, typ)
+	return literalToStore(v, typ, typ)
 }

@@ -11,6 +11,9 @@ CREATE TABLE dated (id INT PRIMARY KEY, k INT, d DATE, dt DATETIME(3), at TIMEST
 CREATE TABLE choice (id INT PRIMARY KEY, digit ENUM('0', '1'), blank ENUM('a', '') UNIQUE, plain ENUM('a', 'b')) /*!999999 SHARD BY (id) */
 CREATE TABLE parent (id INT PRIMARY KEY) /*!999999 SHARD BY (id) */
 CREATE TABLE child (id INT PRIMARY KEY, p INT NOT NULL, k INT NOT NULL UNIQUE, FOREIGN KEY (p) REFERENCES parent (id)) /*!999999 SHARD BY (id) */
+CREATE TABLE grade (id INT PRIMARY KEY, e ENUM('0', 'b', 'c', '') UNIQUE) /*!999999 SHARD BY (id) */
+CREATE TABLE graded (id INT PRIMARY KEY, e ENUM('0', 'b', 'c', ''), FOREIGN KEY (e) REFERENCES grade (e) ON UPDATE CASCADE) /*!999999 SHARD BY (id) */
+CREATE TABLE prize (id INT PRIMARY KEY, e ENUM('0', 'b', 'c', '') UNIQUE, FOREIGN KEY (e) REFERENCES grade (e) ON UPDATE CASCADE) /*!999999 SHARD BY (id) */
 INSERT INTO parent VALUES (1), (4)
 INSERT INTO child VALUES (1, 4, 1), (4, 1, 4)
 INSERT INTO flag VALUES (1, 1, 49)
@@ -868,6 +871,28 @@ SELECT id, digit + 0, blank + 0, plain + 0 FROM choice ORDER BY id
 UPDATE choice SET blank = NULL
 INSERT IGNORE INTO choice (id, plain) VALUES (1, 'bad') ON DUPLICATE KEY UPDATE id = 6, blank = VALUES(plain)
 SELECT id, digit + 0, blank + 0, plain + 0 FROM choice ORDER BY id
+
+@section a foreign key cascades the invalid value of an ENUM
+SET sql_mode = ''; CREATE PROCEDURE p() BEGIN DECLARE CONTINUE HANDLER FOR SQLWARNING SET @i = 1; UPDATE grade SET e = 'bad' WHERE id = 1; END
+INSERT INTO grade VALUES (1, 'b'), (4, '0'), (6, '')
+INSERT INTO graded VALUES (1, 'b'), (2, '0'), (4, 'b'), (6, '')
+INSERT INTO prize VALUES (1, '0'), (4, 'b'), (6, '')
+CALL p()
+SELECT id, e + 0 FROM graded ORDER BY id
+SELECT id, e + 0 FROM prize ORDER BY id
+SET sql_mode = 'TRADITIONAL'
+UPDATE grade SET e = 'c' WHERE id = 1
+SELECT id, e + 0 FROM graded ORDER BY id
+INSERT IGNORE INTO choice (id, plain) VALUES (4, 'bad')
+UPDATE grade JOIN choice ON choice.id = grade.id + 3 SET grade.e = choice.plain
+SELECT id, e + 0 FROM graded ORDER BY id
+SELECT id, e + 0 FROM prize ORDER BY id
+
+@section a row moves with the invalid value of an ENUM
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE EXIT HANDLER FOR SQLWARNING SET @i = 1; UPDATE choice SET id = 4 WHERE id = 1; SELECT @@warning_count; END
+INSERT IGNORE INTO choice VALUES (1, 'bad', 'bad', 'bad')
+CALL p()
+SELECT id, digit + 0, blank + 0, plain + 0 FROM choice
 
 @section refused handler for an expression of a row beyond the LIMIT
 SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE n INT; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET n = -1; SELECT k + 9223372036854775804 > 0 INTO n FROM u ORDER BY id LIMIT 1; SELECT n; END
