@@ -101,9 +101,8 @@ func (clients) Clerks(s *soak) client {
 type office struct {
 	gateways []devcluster.Process
 	// pools has those of each user in the order of gateways.
-	pools          map[string][]*sql.DB
-	told           *ledger
-	hasOldGateways func() bool
+	pools map[string][]*sql.DB
+	told  *ledger
 
 	mu sync.Mutex
 	// answered counts the statements that must have an audit entry.
@@ -119,7 +118,7 @@ type auditEntry struct {
 func newOffice(s *soak) *office {
 	o := &office{
 		gateways: s.list(devcluster.RoleGateway), pools: map[string][]*sql.DB{}, told: newLedger(),
-		answered: map[auditEntry]int{}, hasOldGateways: s.hasOldGateways.Load,
+		answered: map[auditEntry]int{},
 	}
 	o.pools[clerk] = bank.GatewaysAs(s.t, s.Cluster, clerk, clerkPassword, depot)
 	// As on a server, the deputy may select the database only after it has activated the role.
@@ -182,8 +181,7 @@ func (o *office) file(ctx context.Context, rng *rand.Rand, user string, turn, id
 	if action := forbidden()[format]; action != "" {
 		expectEntry(action, audit.Denied)
 	}
-	// The previous release cannot run that procedure for these users.
-	if turn%4 == 0 && !o.hasOldGateways() {
+	if turn%4 == 0 {
 		return review(ctx, conn, user, id)
 	}
 	return nil

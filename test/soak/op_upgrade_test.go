@@ -32,6 +32,5 @@ func (s *soak) upgrade() {
 	s.sleep(between(s.rng, 5*time.Second, 30*time.Second))
 	restart(s.Bin, agents...)
 	restart(s.Bin, "gateway-1", "gateway-2", "control-1", "control-2")
-	s.hasOldGateways.Store(false)
 	s.run("cluster upgrade finalize")
 }

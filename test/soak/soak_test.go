@@ -100,8 +100,6 @@ type shared struct {
 	outside              *outsideReplica
 	// noteDatabase is the name of the database in which Notes looks for its table.
 	noteDatabase atomic.Value
-	// hasOldGateways is true until the upgrade has replaced those of the previous release.
-	hasOldGateways atomic.Bool
 	// clientsActive is read-locked during each request of a client.
 	clientsActive sync.RWMutex
 	// processes is locked to start, stop or kill processes. Otherwise the nemesis could restart an
@@ -213,7 +211,6 @@ func start(t *testing.T) *soak {
 	if *only == "" {
 		// The first control node decides the cluster version. The agents follow in upgrade.
 		previous := release.Previous(t).Binary(t)
-		sh.hasOldGateways.Store(true)
 		args = append(args, "--bin", "control="+previous, "--bin", "gateway="+previous)
 	}
 	c := bank.StartCluster(t, bank.Options{
