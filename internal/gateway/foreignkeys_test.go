@@ -30,6 +30,7 @@ func TestRemoteForeignKeys(t *testing.T) {
 			func(c *Config) { c.MergeRows = 1500 })
 		b.addDatabase(t, "tenant", "fk", 0x90, "{}")
 		t.Run("script", b.foreignKeyScript)
+		t.Run("inexact cascades", b.inexactCascades)
 
 		expectAll(t, b.dial(t, "fk"),
 			"CREATE TABLE p (id int PRIMARY KEY) SHARD BY (id)",

@@ -306,16 +306,13 @@ func (a *action) needsRows() bool {
 	if a.deletesChildren() {
 		return len(a.env.Children(a.table)) > 0 || len(a.table.Owned()) > 0
 	}
-	// A generated column reads only earlier generated columns, so one pass finds them all.
-	assigned := a.positions(a.assigned.columns)
-	changed := slices.Clone(assigned)
+	assigned, changed := a.positions(a.assigned.columns), a.changedColumns()
 	changes := func(columns []int) bool {
 		return slices.ContainsFunc(columns, func(at int) bool { return slices.Contains(changed, at) })
 	}
-	for at := range a.def.Columns {
-		if changes(a.def.ColumnsIn(a.def.Columns[at].Generated)) {
-			changed = append(changed, at)
-		}
+	canReadPageAgain := a.rowKeyUnique && !changes(a.rowKey)
+	if !canReadPageAgain && len(a.keptColumns()) > 0 {
+		return true
 	}
 	if changes(a.vindexColumns) {
 		return true
@@ -353,18 +350,11 @@ func (a *action) otherKeys() []*vschema.ForeignKey {
 
 // writeAll changes the children in place, one page at a time.
 func (a *action) writeAll(ctx context.Context, shards []childShard) error {
-	statement := a.updateSQL
-	if a.deletesChildren() {
-		statement = a.deleteSQL
-	}
 	return a.forEachPage(ctx, shards, func(page []*storedRow) error {
-		if err := a.checkInstants(ctx); err != nil {
-			return err
+		if a.deletesChildren() {
+			return a.asParentError(a.writeByKey(ctx, page, a.deleteSQL, a.role()))
 		}
-		if err := a.writeByKey(ctx, page, statement, a.role()); err != nil {
-			return a.asParentError(err)
-		}
-		return nil
+		return a.asParentError(a.updatePage(ctx, page))
 	})
 }
 
@@ -379,25 +369,11 @@ func (a *action) newValues() [][]byte {
 	return pick(a.cascade.changes[0].after.values, a.assigned.sources)
 }
 
-// checkInstants refuses a new key whose TIMESTAMP updateSQL would not give the children.
-func (a *action) checkInstants(ctx context.Context) error {
-	if a.deletesChildren() || !a.copiesValues() {
-		return nil
-	}
-	parent := a.cascade.changes[0].after
-	isAmbiguous, err := a.from.isAmbiguous(ctx, parent.shard, parent.values, a.assigned.sources)
-	if isAmbiguous {
-		return errRepeatedHour()
-	}
-	return err
-}
-
 // updateSQL returns the statement that updates the children for which where holds.
 func (a *action) updateSQL(where []byte) ([]byte, error) {
 	var set []string
 	for i, v := range a.newValues() {
-		source := &a.from.def.Columns[a.assigned.sources[i]]
-		target := &a.def.Columns[a.def.ColumnIndex(a.assigned.columns[i])]
+		source, target := a.copiedColumns(i)
 		literal, err := literalToStore(v, &source.Type, &target.Type)
 		if err != nil {
 			return nil, err
@@ -563,7 +539,7 @@ func (a *action) writeInOrder(ctx context.Context, shards []childShard) error {
 			}
 			progressed = progressed || changed
 		}
-		// A CHAR column drops the space of a change from 'a' to 'a ', so its rows match for ever.
+		// Rows that an update leaves as they are would match for ever.
 		if !progressed {
 			return nil
 		}
@@ -614,7 +590,7 @@ func (a *action) writeRow(ctx context.Context, found *storedRow, isChild []byte)
 // update updates one locked child, which where selects, and does all that an UPDATE of it would do
 // except for its own children.
 func (a *action) update(ctx context.Context, row *storedRow, where []byte) (change rowChange, _ error) {
-	if err := a.checkInstants(ctx); err != nil {
+	if err := a.checkNewValues(ctx); err != nil {
 		return change, err
 	}
 	sql, err := a.updateSQL(where)
@@ -641,6 +617,9 @@ func (a *action) update(ctx context.Context, row *storedRow, where []byte) (chan
 	}
 
 	change = rowChange{before: row, after: rows[0]}
+	if kept := a.keptColumns(); !slices.EqualFunc(pick(row.values, kept), pick(change.after.values, kept), sameValue) {
+		return change, a.errRecomputed()
+	}
 	changes := []rowChange{change}
 	if err := a.followChanges(ctx, changes); err != nil {
 		return change, err
@@ -660,10 +639,10 @@ func (a *action) update(ctx context.Context, row *storedRow, where []byte) (chan
 // asParentError returns the error that a server reports for the statement's own table if a child
 // rejects an update. It has no value of the child, which the user may not be allowed to read.
 func (a *action) asParentError(err error) error {
-	if errno.Is(err, errno.BadNull, errno.DataTooLong) {
-		return a.restricted()
-	}
 	server, ok := errors.AsType[*wire.MySQLError](err)
+	if ok && rejectsValue(server, a.session.MariaDB()) {
+		return a.errRejectedChild(server.Errno)
+	}
 	if !ok || server.Errno != errno.DuplicateEntry {
 		return err
 	}

@@ -177,9 +177,31 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 		return t.explainSignal(err)
 	}
 	if !mayBeEdited {
-		return nil
+		return t.checkGenerated(ctx, row, where)
 	}
 	return t.undoEdits(ctx, row, stored, where)
+}
+
+// checkGenerated returns an error if the new shard has computed another value for a stored generated
+// column of a moved row. That can happen because the copy does not run in the session's SQL mode.
+func (t *storedTable) checkGenerated(ctx context.Context, row *storedRow, where []byte) error {
+	var generated []int
+	for at := range t.def.Columns {
+		if t.def.Columns[at].Stored {
+			generated = append(generated, at)
+		}
+	}
+	if len(generated) == 0 {
+		return nil
+	}
+	found, err := t.lockRows(ctx, row.shard, where, " LIMIT 1")
+	if err != nil {
+		return err
+	}
+	if len(found) == 0 || !slices.EqualFunc(pick(found[0].values, generated), pick(row.values, generated), sameValue) {
+		return t.cannotMove("a stored generated column would get another value")
+	}
+	return nil
 }
 
 // noteArrival tells the statements of other transactions that row is now on another shard.

@@ -109,7 +109,7 @@ func enumErrorSQL(column *catalog.Type) (string, error) {
 	if sql, ok := exact.EnumError(column); ok {
 		return sql, nil
 	}
-	return "", refuse("an invalid value for an ENUM whose members include every spelling of zero")
+	return "", refuse("an invalid value for an ENUM with a wide character set, or with members that may equal zero")
 }
 
 // literal returns SQL for d in a context. column is the type of the column that the value is stored

@@ -124,6 +124,35 @@ UPDATE pet SET id = 7 WHERE id = 1
 SELECT id FROM visit WHERE pet_id = 7 ORDER BY id
 DELETE FROM pet WHERE id = 7
 
+@section columns of different types
+CREATE TABLE tariff (id int PRIMARY KEY, name varchar(10) UNIQUE, code char(3) UNIQUE, raw varbinary(5) UNIQUE, size enum('s', 'm') UNIQUE) CHARSET utf8mb4 /*!999999 SHARD BY (id) */
+CREATE TABLE booking (id int PRIMARY KEY, name varchar(3), code varchar(3), raw binary(2), size enum('s', 'm', 'l'), FOREIGN KEY (name) REFERENCES tariff (name) ON UPDATE CASCADE, FOREIGN KEY (code) REFERENCES tariff (code) ON UPDATE CASCADE, FOREIGN KEY (raw) REFERENCES tariff (raw) ON UPDATE CASCADE, FOREIGN KEY (size) REFERENCES tariff (size) ON UPDATE CASCADE) CHARSET utf8mb4 /*!999999 SHARD BY (id) */
+INSERT INTO tariff VALUES (1, 'a', 'abc', 'ab', 's')
+INSERT INTO booking VALUES (1, 'a', 'abc', 'ab', 's'), (4, 'a', 'abc', 'ab', 's')
+UPDATE tariff SET name = 'äöü'
+UPDATE tariff SET name = 'abc '
+UPDATE tariff SET name = 'abc\n'
+UPDATE tariff SET name = 'abcd'
+UPDATE tariff SET code = 'xyz'
+UPDATE tariff SET raw = 'c'
+UPDATE tariff SET raw = 'cde'
+UPDATE tariff SET raw = 'cd'
+UPDATE tariff SET size = 'm'
+@mysql CREATE TABLE counter (id int PRIMARY KEY, name varchar(10) NOT NULL, FOREIGN KEY (name) REFERENCES tariff (name) ON UPDATE CASCADE) CHARSET utf8mb4 /*!999999 SHARD BY (id) */
+@mysql INSERT INTO counter VALUES (4, 'äöü')
+UPDATE tariff SET name = NULL
+
+@section children with stored generated columns
+CREATE TABLE gallery (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE picture (id int PRIMARY KEY, gallery int, w int, area int AS (w * w) STORED, FOREIGN KEY (gallery) REFERENCES gallery (id) ON UPDATE CASCADE ON DELETE SET NULL) /*!999999 SHARD BY (id) */
+CREATE TABLE poster (id int, gallery int, w int, area int AS (w * w) STORED, PRIMARY KEY (id, gallery), FOREIGN KEY (gallery) REFERENCES gallery (id) ON UPDATE CASCADE ON DELETE CASCADE) /*!999999 SHARD BY (id) */
+INSERT INTO gallery VALUES (1)
+INSERT INTO picture (id, gallery, w) VALUES (1, 1, 2), (2, 1, NULL), (4, 1, 3), (6, 1, 3)
+INSERT INTO poster (id, gallery, w) VALUES (1, 1, 2), (4, 1, 3)
+UPDATE gallery SET id = 4
+UPDATE picture SET id = 7 WHERE id = 1
+DELETE FROM gallery
+
 @section strings and composite keys
 CREATE TABLE place (id int PRIMARY KEY, country char(2), code varchar(10), UNIQUE (country, code)) COLLATE utf8mb4_general_ci /*!999999 SHARD BY (id) */
 CREATE TABLE trip (id int PRIMARY KEY, country char(2), code varchar(4), FOREIGN KEY (country, code) REFERENCES place (country, code) ON UPDATE CASCADE) COLLATE utf8mb4_general_ci /*!999999 SHARD BY (id) */

@@ -97,7 +97,7 @@ func AppendMembers(dst, v []byte, t *catalog.Type) ([]byte, error) {
 	}
 	dst = append(dst, literal...)
 	// The planner can route by a literal, but not by a call.
-	if length, known := characters(v, t.Charset); known {
+	if length, known := Characters(v, t.Charset); known {
 		if length >= t.Length {
 			return dst, nil
 		}
@@ -108,9 +108,9 @@ func AppendMembers(dst, v []byte, t *catalog.Type) ([]byte, error) {
 	return fmt.Appendf(dst, ",RPAD(%[1]s, GREATEST(CHAR_LENGTH(%[1]s), %[2]d), _ascii' ')", literal, t.Length), nil
 }
 
-// characters returns the length of a string, if its character set is a common one in which a space
+// Characters returns the length of a string, if its character set is a common one in which a space
 // is one byte.
-func characters(v []byte, charset string) (length int, known bool) {
+func Characters(v []byte, charset string) (length int, known bool) {
 	switch charset {
 	case "utf8mb4", "utf8mb3", "utf8":
 		return utf8.RuneCount(v), true
