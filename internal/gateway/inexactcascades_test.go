@@ -30,8 +30,10 @@ func (b *fixture) inexactCascades(t *testing.T) {
 	}{
 		{name: "lost space", parent: "varchar(5)", child: "char(5)", old: "'a'", write: "UPDATE origin SET k = 'b '"},
 		{name: "added spaces", parent: "char(2)", child: "varchar(2)", old: "'ab'", write: "UPDATE origin SET k = 'b'"},
-		{name: "shorter ENUM", parent: "enum('a', 'b')", child: "enum('a')", old: "'a'", write: "UPDATE origin SET k = 'b'"},
-		{name: "shorter SET", parent: "set('a', 'b')", child: "set('a')", old: "'a'", write: "UPDATE origin SET k = 'b'"},
+		{name: "shorter ENUM", parent: "enum('a', 'b')", child: "enum('a')", old: "'a'",
+			write: "UPDATE origin SET k = 'b'"},
+		{name: "shorter SET", parent: "set('a', 'b')", child: "set('a')", old: "'a'",
+			write: "UPDATE origin SET k = 'b'"},
 		{name: "shorter BIT", parent: "bit(8)", child: "bit(4)", old: "1", write: "UPDATE origin SET k = 200"},
 		{name: "fewer decimals", parent: "decimal(5,2)", child: "decimal(5,1)", old: "0",
 			write: "UPDATE origin SET k = 1.25"},

@@ -93,7 +93,7 @@ func (a *action) checkNewValues(ctx context.Context) error {
 			return a.restricted()
 		case keyMayChange:
 			return errcode.New(errcode.Unsupported,
-				fmt.Sprintf("cascading this value of the remote foreign key %s from a column of type %s to one of type %s",
+				fmt.Sprintf("cascading this value of the remote foreign key %s from the type %s to %s",
 					a.key.Name, source.SQL, target.SQL),
 				"give both columns the same type")
 		}
@@ -203,7 +203,7 @@ func (a *action) updatePage(ctx context.Context, page []*storedRow) error {
 
 func (a *action) errRecomputed() error {
 	return errcode.New(errcode.Unsupported,
-		"cascading the remote foreign key "+a.key.Name+" to a row whose stored generated column would get another value",
+		"cascading the remote foreign key "+a.key.Name+" to a row whose stored generated column would change",
 		"use the time zone in which that row was written, or update the child rows yourself")
 }
 

@@ -182,8 +182,8 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 	return t.undoEdits(ctx, row, stored, where)
 }
 
-// checkGenerated returns an error if the new shard has computed another value for a stored generated
-// column of a moved row. That can happen because the copy does not run in the session's SQL mode.
+// checkGenerated returns an error if the new shard has computed another value for a stored
+// generated column of a moved row. The copy does not run in the session's SQL mode.
 func (t *storedTable) checkGenerated(ctx context.Context, row *storedRow, where []byte) error {
 	var generated []int
 	for at := range t.def.Columns {

@@ -28,8 +28,8 @@ func EnumError(t *catalog.Type) (sql string, ok bool) {
 	return "", false
 }
 
-// mayEqualZeros reports whether some collation may equate a member with a string of zeros and signs.
-// A collation can ignore punctuation and control characters, and equate the digits of all scripts.
+// mayEqualZeros reports whether some collation may equate a member with a string of zeros. A
+// collation can ignore signs and control characters, and equate the digits of all scripts.
 func mayEqualZeros(member, zeros string) bool {
 	const neverIgnored = "123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 	if strings.ContainsAny(member, neverIgnored) {
