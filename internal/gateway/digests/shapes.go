@@ -1,11 +1,14 @@
 package digests
 
 import (
+	"bytes"
 	"math/rand/v2"
+	"regexp"
 	"strings"
 	"sync/atomic"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // Shape is the normalized form of all statements with one fingerprint. It is immutable.
@@ -22,8 +25,16 @@ type Shape struct {
 // string would look like names, so none of their text is kept.
 var invalid = &Shape{Normalized: parse.Normalized{Text: "(statement with a syntax error)"}}
 
+// hiddenName matches the name of a hidden variable of stored code, up to the end of its secret.
+var hiddenName = regexp.MustCompile(regexp.QuoteMeta(props.HiddenPrefix) + `[0-9a-f]+`)
+
 // NewShape normalizes a statement.
 func NewShape(sql []byte, mode parse.Mode) *Shape {
+	// Each gateway process has another secret. Query rules and the strikes of crashes need a digest
+	// that is the same on all of them.
+	if bytes.Contains(sql, []byte(props.HiddenPrefix)) {
+		sql = hiddenName.ReplaceAllLiteral(sql, []byte(props.HiddenPrefix))
+	}
 	n, ok := parse.Normalize(sql, mode)
 	if !ok || n.Text == "" {
 		return &Shape{Normalized: invalid.Normalized}
