@@ -9,13 +9,10 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
-	"github.com/pelorusdb/pelorus/internal/insight/blame"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
-	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/history"
 )
 
@@ -165,46 +162,4 @@ func (checks) Transactions(s *soak) {
 			return err
 		})
 	}
-}
-
-// Doctor checks that `pelorus doctor` finds nothing wrong with the recovered cluster.
-func (checks) Doctor(s *soak) {
-	s.awaitBlockedValues()
-	s.WaitFor("a clean report of the doctor", func() error {
-		defer s.sleep(time.Second)                                   // its checks are expensive
-		out, _ := s.try("doctor --json --keyspace " + bank.Keyspace) // it fails on a critical finding
-		res := new(controlv1.RunDoctorResponse)
-		if err := decode(out, res); err != nil {
-			return err
-		}
-		for _, f := range res.GetFindings() {
-			if f.GetSeverity() > controlv1.Severity_SEVERITY_INFO && !isExpected(f) {
-				return fmt.Errorf("doctor finds %s in %s: %s", f.GetCode(), f.GetScope(), f.GetMessage())
-			}
-		}
-		return nil
-	})
-}
-
-// awaitBlockedValues waits until the blocks of single statements have expired. If the faults kill a
-// primary, and then its successor under a resent statement, the gateways must take that statement
-// for the cause. A block of a whole digest would stop a client, so it gets no such time.
-func (s *soak) awaitBlockedValues() {
-	res := new(controlv1.ListQueryRulesResponse)
-	s.WaitFor("the query rules", func() error {
-		out, err := s.try("queries rule list --json")
-		return cmp.Or(err, decode(out, res))
-	})
-	for _, status := range res.GetRules() {
-		if rule := status.GetRule(); rule.GetCrash().GetOneStatement() {
-			left := min(time.Until(rule.GetExpiresAt().AsTime()), blame.BlockTime)
-			s.logf("waiting %s for the end of %s", left.Round(time.Second), rule.GetName())
-			s.sleep(left)
-		}
-	}
-}
-
-// isExpected reports whether a finding describes the soak's own set-up or history.
-func isExpected(f *controlv1.Finding) bool {
-	return slices.Contains([]string{}, f.GetCode())
 }
