@@ -9,10 +9,12 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
+	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/history"
 )
 
@@ -162,4 +164,27 @@ func (checks) Transactions(s *soak) {
 			return err
 		})
 	}
+}
+
+// Doctor checks that `pelorus doctor` finds nothing wrong with the recovered cluster.
+func (checks) Doctor(s *soak) {
+	s.WaitFor("a clean report of the doctor", func() error {
+		defer s.sleep(time.Second)                                   // its checks are expensive
+		out, _ := s.try("doctor --json --keyspace " + bank.Keyspace) // it fails on a critical finding
+		res := new(controlv1.RunDoctorResponse)
+		if err := decode(out, res); err != nil {
+			return err
+		}
+		for _, f := range res.GetFindings() {
+			if f.GetSeverity() > controlv1.Severity_SEVERITY_INFO && !isExpected(f) {
+				return fmt.Errorf("doctor finds %s in %s: %s", f.GetCode(), f.GetScope(), f.GetMessage())
+			}
+		}
+		return nil
+	})
+}
+
+// isExpected reports whether a finding describes the soak's own set-up or history.
+func isExpected(f *controlv1.Finding) bool {
+	return slices.Contains([]string{}, f.GetCode())
 }

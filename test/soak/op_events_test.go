@@ -1,13 +1,9 @@
 package soak
 
 import (
-	"context"
-	"database/sql"
 	"errors"
 	"fmt"
 	"time"
-
-	"github.com/pelorusdb/pelorus/test/harness/bank"
 )
 
 // eventSchema has an event that only gateways can run. It follows stockSchema.
@@ -26,7 +22,6 @@ func eventSchema() []string {
 func (operations) Events() operation {
 	return operation{lane: "scratch", claims: ddl, run: func(s *soak) {
 		const regular = "SELECT COUNT(*) FROM " + depot + ".stocktaking WHERE name IS NULL"
-		s.makeStocktakingFamiliar()
 		before := s.rows(s.gateways[0], regular)[0]
 		s.execute(depot, "ALTER EVENT regularly ENABLE")
 		var names []string
@@ -53,31 +48,4 @@ func (operations) Events() operation {
 			s.t.Fatalf("events have counted wrongly or twice: %q", wrong)
 		}
 	}}
-}
-
-// makeStocktakingFamiliar lets the events' statements succeed on each gateway, as those of an
-// application in service have. The events wait for locks, so they are running at most crashes. A
-// gateway rightly blocks a statement that has never succeeded and was running at two crashes; see
-// docs/design/crashing-statements.md.
-func (s *soak) makeStocktakingFamiliar() {
-	const successes = 3
-	for _, db := range bank.GatewaysFor(s.t, s.Cluster, depot) {
-		for range successes {
-			for _, call := range []string{"CALL take_stock(NULL)", "CALL take_stock('trial')"} {
-				s.WaitFor(call, func() error { return runAndRollBack(s.ctx, db, call) })
-			}
-		}
-		db.Close()
-	}
-}
-
-func runAndRollBack(ctx context.Context, db *sql.DB, statement string) error {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	tx, err := db.BeginTx(ctx, nil)
-	if err != nil {
-		return err
-	}
-	_, err = tx.ExecContext(ctx, statement)
-	return errors.Join(err, tx.Rollback())
 }

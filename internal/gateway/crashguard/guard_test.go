@@ -95,33 +95,44 @@ func TestBlockWithoutEtcd(t *testing.T) {
 	})
 }
 
-// TestPollAtTwoFailures has a statement that an application repeats all the time. It is running
-// when a primary fails, and has just been sent again when the successor fails too.
-func TestPollAtTwoFailures(t *testing.T) {
+// TestTrialAfterTwoFailures has a statement that is running when a primary fails, and has been sent
+// again when the successor fails too. Its block must end soon, and return if it is the cause.
+func TestTrialAfterTwoFailures(t *testing.T) {
 	const poll = "SELECT f(1)"
 	for name, tt := range map[string]struct {
-		blocked      string
-		laterCrashes int
-		want         errcode.Code
+		successes int // of the poll
+		blocked   string
+		blockTime time.Duration
 	}{
-		"innocent":                    {poll, 0, 0},
-		"it has met a bad row":        {poll, 1, errcode.CrashBlocked},
-		"values that never succeeded": {"SELECT f(2)", 0, errcode.CrashBlocked},
+		"values that had been succeeding": {familiarAfter, poll, blame.ShortBlockTime},
+		"new values":                      {familiarAfter, "SELECT f(2)", blame.FirstBlockTime},
+		"a new digest":                    {0, poll, blame.FirstBlockTime},
 	} {
-		t.Run(name, func(t *testing.T) {
-			withGateways(t, func(t *testing.T, _ *fakeEtcd, a, b *Watch) {
-				for range familiarAfter {
-					runText(t, a, poll, 0, 0)
-				}
-				runText(t, a, tt.blocked, 2, errcode.CrashBlocked)
-				<-time.After(time.Second)
-				runText(t, b, tt.blocked, 0, errcode.CrashBlocked)
-				<-time.After(blame.ShortBlockTime)
-				runText(t, b, tt.blocked, tt.laterCrashes, tt.want)
-				<-time.After(blame.BlockTime / 2)
-				runText(t, a, tt.blocked, 0, tt.want)
+		for _, isCause := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s/cause=%t", name, isCause), func(t *testing.T) {
+				withGateways(t, func(t *testing.T, _ *fakeEtcd, a, b *Watch) {
+					for range tt.successes {
+						runText(t, a, poll, 0, 0)
+					}
+					if tt.successes == 0 { // a new digest is not resent, so the client retries it
+						runText(t, a, tt.blocked, 1, errcode.CrashSuspected)
+						runText(t, a, tt.blocked, 1, errcode.CrashBlocked)
+					} else {
+						runText(t, a, tt.blocked, 2, errcode.CrashBlocked)
+					}
+					<-time.After(tt.blockTime - 5*time.Second)
+					runText(t, b, tt.blocked, 0, errcode.CrashBlocked)
+					<-time.After(10 * time.Second)
+					crashes, want := 0, errcode.Code(0)
+					if isCause {
+						crashes, want = 1, errcode.CrashBlocked
+					}
+					runText(t, b, tt.blocked, crashes, want)
+					<-time.After(blame.BlockTime - 5*time.Second)
+					runText(t, a, tt.blocked, 0, want)
+				})
 			})
-		})
+		}
 	}
 }
 

@@ -9,9 +9,12 @@ import (
 )
 
 const (
-	// BlockTime is how long a block lasts after its latest crash.
+	// BlockTime is how long a block lasts after its latest crash, from the third crash on.
 	BlockTime = 15 * time.Minute
-	// ShortBlockTime replaces BlockTime while a block may well be a mistake; see Block.Expires.
+	// FirstBlockTime is how long a block lasts after two crashes. It gives both servers time to
+	// recover before the statement can reach another one.
+	FirstBlockTime = 3 * time.Minute
+	// ShortBlockTime replaces FirstBlockTime for values that had been succeeding.
 	ShortBlockTime = time.Minute
 	// window is how long a crash counts toward a block.
 	window = 30 * time.Minute

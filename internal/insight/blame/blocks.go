@@ -28,14 +28,19 @@ func (b Block) Latest() Strike { return b.Strikes[len(b.Strikes)-1] }
 
 // Expires returns the end of the block.
 func (b Block) Expires() time.Time {
-	// If a primary and its successor fail in quick succession, a statement that an application
-	// repeats all the time is running at both crashes. It gets another trial soon, because the
-	// application cannot work without it. A third crash then shows that it is the cause.
-	hasSucceeded := slices.ContainsFunc(b.Strikes, func(s Strike) bool { return s.FamiliarValues })
-	if b.Values != 0 && hasSucceeded && b.Crashes() == 2 {
-		return b.Latest().Lost.Add(ShortBlockTime)
+	lastCrash := b.Latest().Lost
+	if b.Crashes() > 2 {
+		return lastCrash.Add(BlockTime)
 	}
-	return b.Latest().Lost.Add(BlockTime)
+	// Two crashes can be a coincidence. If a primary and its successor fail in quick succession, the
+	// statements that the first failure has interrupted are running again at the second. Only another
+	// trial can clear the blocked one, and a third crash then shows that it is the cause.
+	hasSucceeded := slices.ContainsFunc(b.Strikes, func(s Strike) bool { return s.FamiliarValues })
+	if b.Values != 0 && hasSucceeded {
+		// The application repeats this statement all the time, and cannot work without it.
+		return lastCrash.Add(ShortBlockTime)
+	}
+	return lastCrash.Add(FirstBlockTime)
 }
 
 // Crashes returns the number of successive crashes that the evidence shows.

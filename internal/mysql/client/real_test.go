@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -42,6 +43,7 @@ func TestRealServers(t *testing.T) {
 				{"scanner", testScanner},
 				{"cancel", testCancel},
 				{"prepared", testPrepared},
+				{"idle timeout", testIdleTimeout},
 			} {
 				t.Run(sub.name, func(t *testing.T) { sub.f(t, e) })
 			}
@@ -469,5 +471,26 @@ func testCancel(t *testing.T, e *env) {
 	}
 	if err := victim.Wire().CheckIdle(); err == nil {
 		t.Error("a killed connection looks idle")
+	}
+}
+
+// testIdleTimeout checks that the error names the cause if a server has closed an idle session.
+func testIdleTimeout(t *testing.T, e *env) {
+	idle, watcher := e.dial(t, e.config()), e.dial(t, e.config())
+	exec(t, idle, "SET SESSION wait_timeout = 1")
+	count := fmt.Sprint("SELECT COUNT(*) FROM information_schema.processlist WHERE id = ", idle.ConnectionID())
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	isClosed := func() (bool, error) { return queryValue(t, watcher, count) == "0", nil }
+	if err := retry.Poll(ctx, 100*time.Millisecond, isClosed); err != nil {
+		t.Fatalf("wait for the server to close the session: %v", err)
+	}
+	_, err := idle.Exec(t.Context(), "DO 1")
+	if err == nil {
+		t.Fatal("a statement has succeeded on a closed session")
+	}
+	// MariaDB closes the session without a word.
+	if !e.maria && !strings.Contains(err.Error(), "wait_timeout") {
+		t.Errorf("the error does not name the cause: %v", err)
 	}
 }

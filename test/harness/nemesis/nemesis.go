@@ -61,7 +61,6 @@ type state struct {
 
 	mu       sync.Mutex
 	schedule []string
-	kills    []ServerKill
 	// paused counts the faults that keep each process paused.
 	paused map[mysqld.Process]int
 }
@@ -220,9 +219,6 @@ func (n *Nemesis) inject(p devcluster.Process, pid int, pause bool) (end func() 
 	}
 	n.Record("  kill %s", p.Name)
 	if p.Role == devcluster.RoleMysqld {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		n.kills = append(n.kills, ServerKill{Shard: p.Shard, Time: time.Now()})
 		return func() error { return nil }, nil
 	}
 	// Wait for the exit, so that a second fault cannot schedule a second restart.
@@ -313,20 +309,6 @@ func (n *Nemesis) Schedule() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return strings.Join(n.schedule, "\n")
-}
-
-// ServerKill records that a fault has killed a database server.
-type ServerKill struct {
-	Shard string
-	Time  time.Time
-}
-
-// ServerKills returns the kills of database servers so far, oldest first. It may be called at any
-// time.
-func (n *Nemesis) ServerKills() []ServerKill {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return slices.Clone(n.kills)
 }
 
 // LoadCPU keeps the given number of threads busy until stop is called.
