@@ -214,24 +214,27 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 	if len(events) > 0 || len(records) > 0 {
 		m.settler.Disturb()
 	}
-	var unrecorded []*event
+	var unrecorded, doubtful []*event
 	for i := range events {
 		e := &events[i]
 		want, current := e.recorded(records[e.name.key()])
 		// A clone of an earlier primary can show an event as enabled that has since completed.
 		mayHaveCompleted := want == disabled && scheduler == "OFF"
+		isNewlyEnabled := e.status == enabled && records[e.name.key()] != e.record(enabled)
 		switch {
 		case current && (e.status == replicaSide || mayHaveCompleted):
 			err = errors.Join(err, m.restore(ctx, e, want))
 		case e.status == replicaSide:
 			unrecorded = append(unrecorded, e)
+		case isNewlyEnabled && e.settled && e.ranSinceAltered:
+			doubtful = append(doubtful, e)
 		}
 	}
 	// Start the scheduler first, because a search of the binlog can be slow.
 	if scheduler == "OFF" {
 		err = errors.Join(err, m.startScheduler(ctx, fl))
 	}
-	err = errors.Join(err, m.restoreFromBinlog(ctx, unrecorded, records))
+	err = errors.Join(err, m.restoreFromBinlog(ctx, unrecorded, records), m.repeatLostDisables(ctx, doubtful))
 	for _, sql := range recordUpdates(events, records) {
 		err = errors.Join(err, m.exec(ctx, sql))
 	}
@@ -309,14 +312,51 @@ func (m *Manager) restoreFromBinlog(ctx context.Context, events []*event, record
 	return err
 }
 
-// trace finds the last status of each event in the binlog, or else in an older record.
-func (m *Manager) trace(ctx context.Context, events []*event, records map[string]string) (map[event]status, error) {
+// repeatLostDisables disables the events that show as enabled, although the binlog's last statement
+// about their status has disabled them.
+//
+// The scheduler notes an event's status when it chooses the event, and writes that status back with
+// LAST_EXECUTED. If ALTER EVENT ... DISABLE commits in between, the event stops running but shows as
+// enabled, and a restart or a failover would start it again. On MySQL, that interval includes the
+// statement's wait for a semi-sync ACK.
+func (m *Manager) repeatLostDisables(ctx context.Context, events []*event) (err error) {
+	if len(events) == 0 {
+		return nil
+	}
+	traces, err := m.searchBinlog(ctx, events)
+	if err != nil {
+		for _, e := range events {
+			e.status = unknown // a record would end the doubt, so this pass must not write one
+		}
+		return err
+	}
+	for i, e := range events {
+		if traces[i].done && traces[i].status == disabled {
+			m.cfg.Log.Warn("event_disabled_again", "name", e.quoted,
+				"reason", "the server's scheduler has overwritten the status that ALTER EVENT had set")
+			err = errors.Join(err, m.restore(ctx, e, disabled))
+		}
+	}
+	return err
+}
+
+// searchBinlog returns the trace of each event.
+func (m *Manager) searchBinlog(ctx context.Context, events []*event) ([]*trace, error) {
 	traces := make([]*trace, len(events))
 	for i, e := range events {
 		traces[i] = &trace{name: e.name}
 	}
 	if err := traceBinlog(ctx, m.cfg.DB, traces); err != nil {
 		return nil, fmt.Errorf("search the binlog for the status of events: %w", err)
+	}
+	return traces, nil
+}
+
+// trace finds the last status of each event in the binlog, or else in an older record.
+func (m *Manager) trace(ctx context.Context, events []*event, records map[string]string) (map[event]status, error) {
+	traces, err := m.searchBinlog(ctx, events)
+	if err != nil {
+		return nil, err
 	}
 	out := make(map[event]status, len(events))
 	for i, t := range traces {

@@ -51,6 +51,8 @@ type event struct {
 	altered string
 	// settled is true if that second is over, so that any further ALTER EVENT changes altered.
 	settled bool
+	// ranSinceAltered is true if the scheduler has started the event since about the time altered.
+	ranSinceAltered bool
 	// ALTER EVENT overwrites these attributes with the session's.
 	definer, charset, collation string
 }
@@ -97,17 +99,23 @@ func (e event) startedEarlierSQL(heartbeatInterval time.Duration) string {
 // statement.
 const maxEvents = 100_000
 
+// ranSinceAlteredSQL gives event.ranSinceAltered. The scheduler can choose an event some time before
+// it writes the status, hence the margin. LAST_EXECUTED is in the event's time zone.
+const ranSinceAlteredSQL = "LAST_EXECUTED IS NOT NULL AND IFNULL(CONVERT_TZ(LAST_EXECUTED, TIME_ZONE," +
+	" @@SESSION.time_zone) >= LAST_ALTERED - INTERVAL 1 MINUTE, TRUE)"
+
 // readEvents lists the events of all databases that match an optional WHERE clause.
 func readEvents(ctx context.Context, db *dba.DB, where string) ([]event, error) {
 	var out []event
 	err := db.EachRow(ctx, "SELECT EVENT_SCHEMA, EVENT_NAME, STATUS, FLOOR(UNIX_TIMESTAMP(LAST_ALTERED)),"+
 		" ABS(UNIX_TIMESTAMP() - UNIX_TIMESTAMP(LAST_ALTERED)) > 1, DEFINER, CHARACTER_SET_CLIENT,"+
-		" COLLATION_CONNECTION FROM information_schema.EVENTS"+where+fmt.Sprint(" LIMIT ", maxEvents+1),
+		" COLLATION_CONNECTION, "+ranSinceAlteredSQL+" FROM information_schema.EVENTS"+where+
+		fmt.Sprint(" LIMIT ", maxEvents+1),
 		func(row []string) {
 			e := event{
 				name: newName(row[0], row[1]), status: replicaSide,
 				quoted:  value.Ident(row[0]) + "." + value.Ident(row[1]),
-				altered: row[3], settled: row[4] == "1",
+				altered: row[3], settled: row[4] == "1", ranSinceAltered: row[8] == "1",
 				definer: row[5], charset: row[6], collation: row[7],
 			}
 			switch row[2] {

@@ -32,9 +32,9 @@ func (b Block) Expires() time.Time {
 	if b.Crashes() > 2 {
 		return lastCrash.Add(BlockTime)
 	}
-	// Two crashes can be a coincidence. If a primary and its successor fail in quick succession, the
-	// statements that the first failure has interrupted are running again at the second. Only another
-	// trial can clear the blocked one, and a third crash then shows that it is the cause.
+	// Two crashes can be a coincidence. If a primary and its successor fail within seconds, the
+	// statements that the first failure has interrupted are running again at the second. Only
+	// another trial can clear the blocked one, and a third crash then shows that it is the cause.
 	hasSucceeded := slices.ContainsFunc(b.Strikes, func(s Strike) bool { return s.FamiliarValues })
 	if b.Values != 0 && hasSucceeded {
 		// The application repeats this statement all the time, and cannot work without it.

@@ -157,8 +157,8 @@ func (k *call) read() ([]byte, error) {
 			err = wire.ErrMalformed
 		}
 		if errors.Is(err, wire.ErrSequence) {
-			// MySQL announces that it closes an idle session with error 4031. That packet answers no
-			// command, so it has the wrong sequence number when the next command reads it.
+			// MySQL announces that it closes an idle session with error 4031. That packet answers
+			// no command, so it has the wrong sequence number when the next command reads it.
 			return nil, fmt.Errorf("read response: the server has probably closed the session "+
 				"because it was idle for longer than its wait_timeout: %w", err)
 		}

@@ -3,6 +3,7 @@ package failover
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"testing"
 
@@ -12,6 +13,8 @@ import (
 )
 
 const ticksTable = "CREATE TABLE ticks (id INT AUTO_INCREMENT PRIMARY KEY, name VARCHAR(20), server BIGINT)"
+
+const disabledEvents = "information_schema.EVENTS WHERE STATUS = 'DISABLED'"
 
 // tickEvent returns the statement that creates an event that inserts its name into ticks.
 func tickEvent(definer, name, status string) string {
@@ -134,8 +137,7 @@ func TestScheduledEvents(t *testing.T) {
 			fx.execAsRoot(first, "USE "+keyspace, "SET sql_mode = ''", "ALTER EVENT off ENABLE",
 				"ALTER EVENT app DISABLE",
 				"ALTER EVENT slow RENAME TO renamed", tickEvent(root, "fresh", ""), tickEvent(root, "never", "DISABLE"))
-			// An execution that began before the first ALTER can write the old status back.
-			fx.execAsRoot(first, "ALTER EVENT "+keyspace+".app DISABLE")
+			fx.waitRows(first, disabledEvents+" AND EVENT_NAME = 'app'", 1)
 			capture(fx)
 			fx.Kill("mysqld-" + first)
 			check(fx, second, "off", "fresh", "slow", "café")
@@ -146,5 +148,36 @@ func TestScheduledEvents(t *testing.T) {
 			check(fx, fx.primary(), "off")
 			fx.Pelorus("verify", keyspace, "--wait")
 		})
+	})
+}
+
+// TestDisableWhileEventIsDue disables an event with a slow commit, during which the scheduler chooses
+// it. MySQL then writes the old status back, which must not reach the next primary.
+func TestDisableWhileEventIsDue(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	const root = "DEFINER = root@localhost"
+	forEachFlavor(t, options{}, func(fx *fixture) {
+		first, second := fx.primary(), fx.replica()
+		// The server reports the last execution in the event's time zone.
+		fx.execAsRoot(first, "USE "+keyspace, ticksTable, "SET time_zone = '-08:00'",
+			tickEvent(root, "stopped", ""), tickEvent(root, "changed", ""))
+		fx.waitTicks(first, "stopped", "changed")
+		statements := []string{
+			"ALTER EVENT " + keyspace + ".stopped DISABLE", "ALTER EVENT " + keyspace + ".changed COMMENT 'new'",
+		}
+		if fx.Flavor != servers.MariaDB {
+			const delay = "SET GLOBAL binlog_group_commit_sync_delay = "
+			statements = slices.Concat([]string{delay + "1000000"}, statements, []string{delay + "0"})
+		}
+		fx.execAsRoot(first, statements...)
+		fx.waitRows(second, "_pelorus.meta WHERE name LIKE 'event:%' AND value LIKE 'DISABLE %'", 1)
+		fx.waitRows(first, disabledEvents, 1)
+
+		fx.Pelorus("reparent", "planned", shardPath, "--new-primary", second)
+		fx.waitTicks(second, "changed")
+		fx.waitRows(second, disabledEvents+" AND EVENT_NAME = 'stopped'", 1)
+		if n := fx.waitRows(second, keyspace+".ticks WHERE server = @@server_id AND name = 'stopped'", 0); n > 0 {
+			fx.t.Errorf("the disabled event has run %d times on the new primary", n)
+		}
 	})
 }
