@@ -46,7 +46,28 @@ func (s *service) ReadObjects(
 		s.agent.events.Dormant(ctx) {
 		disableEvents(resp)
 	}
+	if err := s.agent.correctEventStatus(ctx, name, resp.GetObjects()); err != nil {
+		return nil, executeError(err)
+	}
 	return connect.NewResponse(resp), nil
+}
+
+// correctEventStatus marks the events as disabled that the server wrongly shows as enabled. The
+// event manager repairs those only after a few seconds, in which a move could copy their status.
+func (a *Agent) correctEventStatus(ctx context.Context, database string, list []*stored.Object) error {
+	if !slices.ContainsFunc(list, (*stored.Object).GetEnabled) {
+		return nil
+	}
+	isDisabled, err := a.events.Disabled(ctx, database)
+	if err != nil {
+		return err
+	}
+	for _, o := range list {
+		if o.GetEnabled() && isDisabled(o.GetName()) {
+			o.Enabled = new(false)
+		}
+	}
+	return nil
 }
 
 // disableEvents describes the events of a server whose scheduler is off. A move must not start

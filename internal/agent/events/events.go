@@ -205,7 +205,7 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 	if err != nil {
 		return err
 	}
-	records, err := readRecords(read, m.cfg.DB)
+	records, err := readRecords(read, m.cfg.DB, allRecords)
 	if err != nil {
 		return err
 	}
@@ -220,13 +220,12 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 		want, current := e.recorded(records[e.name.key()])
 		// A clone of an earlier primary can show an event as enabled that has since completed.
 		mayHaveCompleted := want == disabled && scheduler == "OFF"
-		isNewlyEnabled := e.status == enabled && records[e.name.key()] != e.record(enabled)
 		switch {
 		case current && (e.status == replicaSide || mayHaveCompleted):
 			err = errors.Join(err, m.restore(ctx, e, want))
 		case e.status == replicaSide:
 			unrecorded = append(unrecorded, e)
-		case isNewlyEnabled && e.settled && e.ranSinceAltered:
+		case e.settled && e.mayHaveLostDisable(records):
 			doubtful = append(doubtful, e)
 		}
 	}
@@ -308,34 +307,6 @@ func (m *Manager) restoreFromBinlog(ctx context.Context, events []*event, record
 	}
 	for _, e := range events {
 		err = errors.Join(err, m.restore(ctx, e, m.traced[*e]))
-	}
-	return err
-}
-
-// repeatLostDisables disables the events that show as enabled, although the binlog's last statement
-// about their status has disabled them.
-//
-// The scheduler notes an event's status when it chooses the event, and writes that status back with
-// LAST_EXECUTED. If ALTER EVENT ... DISABLE commits in between, the event stops running but shows as
-// enabled, and a restart or a failover would start it again. On MySQL, that interval includes the
-// statement's wait for a semi-sync ACK.
-func (m *Manager) repeatLostDisables(ctx context.Context, events []*event) (err error) {
-	if len(events) == 0 {
-		return nil
-	}
-	traces, err := m.searchBinlog(ctx, events)
-	if err != nil {
-		for _, e := range events {
-			e.status = unknown // a record would end the doubt, so this pass must not write one
-		}
-		return err
-	}
-	for i, e := range events {
-		if traces[i].done && traces[i].status == disabled {
-			m.cfg.Log.Warn("event_disabled_again", "name", e.quoted,
-				"reason", "the server's scheduler has overwritten the status that ALTER EVENT had set")
-			err = errors.Join(err, m.restore(ctx, e, disabled))
-		}
 	}
 	return err
 }

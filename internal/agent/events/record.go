@@ -99,8 +99,8 @@ func (e event) startedEarlierSQL(heartbeatInterval time.Duration) string {
 // statement.
 const maxEvents = 100_000
 
-// ranSinceAlteredSQL gives event.ranSinceAltered. The scheduler can choose an event some time before
-// it writes the status, hence the margin. LAST_EXECUTED is in the event's time zone.
+// ranSinceAlteredSQL gives event.ranSinceAltered. The scheduler can choose an event some time
+// before it writes the status, hence the margin. LAST_EXECUTED is in the event's time zone.
 const ranSinceAlteredSQL = "LAST_EXECUTED IS NOT NULL AND IFNULL(CONVERT_TZ(LAST_EXECUTED, TIME_ZONE," +
 	" @@SESSION.time_zone) >= LAST_ALTERED - INTERVAL 1 MINUTE, TRUE)"
 
@@ -135,10 +135,13 @@ func readEvents(ctx context.Context, db *dba.DB, where string) ([]event, error) 
 	return out, nil
 }
 
-// readRecords returns all records by key.
-func readRecords(ctx context.Context, db *dba.DB) (map[string]string, error) {
+// allRecords is the condition that selects the records of all events.
+const allRecords = "name LIKE '" + keyPrefix + "%'"
+
+// readRecords returns the records that match a condition, by key.
+func readRecords(ctx context.Context, db *dba.DB, condition string) (map[string]string, error) {
 	records := map[string]string{}
-	err := db.EachRow(ctx, "SELECT name, value FROM "+recordTable+" WHERE name LIKE '"+keyPrefix+"%'",
+	err := db.EachRow(ctx, "SELECT name, value FROM "+recordTable+" WHERE "+condition,
 		func(row []string) { records[row[0]] = row[1] })
 	if err != nil {
 		return nil, fmt.Errorf("read the recorded status of events: %w", err)

@@ -151,8 +151,8 @@ func TestScheduledEvents(t *testing.T) {
 	})
 }
 
-// TestDisableWhileEventIsDue disables an event with a slow commit, during which the scheduler chooses
-// it. MySQL then writes the old status back, which must not reach the next primary.
+// TestDisableWhileEventIsDue disables an event with a slow commit, during which the scheduler
+// chooses it. MySQL then writes the old status back, which must not reach the next primary.
 func TestDisableWhileEventIsDue(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	const root = "DEFINER = root@localhost"
