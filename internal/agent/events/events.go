@@ -354,13 +354,11 @@ func (m *Manager) restore(ctx context.Context, e *event, want status) error {
 	}
 	err := m.write(ctx, m.cfg.Admin, func(c *dba.Conn) error {
 		if want == enabled {
-			found, err := c.Query(ctx, e.startedEarlierSQL(m.cfg.HeartbeatInterval), 1)
+			mayRun, err := m.mayRunAgain(ctx, c, e)
 			if err != nil {
 				return err
 			}
-			if len(found.Rows) > 0 {
-				m.cfg.Log.Warn("event_not_repeated", "name", e.quoted,
-					"reason", "the previous primary may have run this one-time event; enable it if it has not")
+			if !mayRun {
 				want = disabled
 			}
 		}
@@ -384,6 +382,24 @@ func (m *Manager) restore(ctx context.Context, e *event, want status) error {
 		return fmt.Errorf("restore the status of event %s: %w", e.quoted, err)
 	}
 	return nil
+}
+
+// mayRunAgain reports whether an event that the previous primary had enabled has executions left.
+func (m *Manager) mayRunAgain(ctx context.Context, c *dba.Conn, e *event) (bool, error) {
+	completed, err := c.Query(ctx, e.completedSQL(), 1)
+	if err != nil || len(completed.Rows) > 0 {
+		return false, err
+	}
+	started, err := c.Query(ctx, e.startedEarlierSQL(m.cfg.HeartbeatInterval), 1)
+	if err != nil {
+		return false, err
+	}
+	if len(started.Rows) > 0 {
+		m.cfg.Log.Warn("event_not_repeated", "name", e.quoted,
+			"reason", "the previous primary may have run this one-time event; enable it if it has not")
+		return false, nil
+	}
+	return true, nil
 }
 
 func (m *Manager) exec(ctx context.Context, sql string) error {

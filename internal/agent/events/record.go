@@ -89,10 +89,22 @@ func (e event) startedEarlierSQL(heartbeatInterval time.Duration) string {
 	// The primary may have gone on until its next heartbeat was due.
 	end := fmt.Sprintf("(SELECT MAX(ts) FROM %[1]s.heartbeat WHERE term < (SELECT MAX(term) FROM %[1]s.term_marker))"+
 		" + INTERVAL %[2]d MICROSECOND", flavor.Sidecar, heartbeatInterval.Microseconds())
+	return e.matchSQL("LOCATE(" + value.String(catalog.InertEventStart) + ", EVENT_DEFINITION) <> 1" +
+		" AND CONVERT_TZ(EXECUTE_AT, TIME_ZONE, '+00:00') <= " + end)
+}
+
+// completedSQL returns a query that has a row if e is a one-time event that this server has started
+// in an earlier term, or a recurring event whose end has passed. MySQL puts such an event into the
+// scheduler's queue if it is enabled, and cannot order it there. It may then run the event again,
+// or stop running all others.
+func (e event) completedSQL() string {
+	return e.matchSQL("LAST_EXECUTED >= EXECUTE_AT OR CONVERT_TZ(ENDS, TIME_ZONE, '+00:00') < UTC_TIMESTAMP()")
+}
+
+// matchSQL returns a query that has a row if e meets a condition on information_schema.EVENTS.
+func (e event) matchSQL(condition string) string {
 	return "SELECT 1 FROM information_schema.EVENTS WHERE EVENT_SCHEMA = " + value.String(e.name.database) +
-		" AND LOWER(EVENT_NAME) = " + value.String(e.name.event) +
-		" AND LOCATE(" + value.String(catalog.InertEventStart) + ", EVENT_DEFINITION) <> 1" +
-		" AND CONVERT_TZ(EXECUTE_AT, TIME_ZONE, '+00:00') <= " + end
+		" AND LOWER(EVENT_NAME) = " + value.String(e.name.event) + " AND (" + condition + ")"
 }
 
 // maxEvents limits the events of all databases on a server. Their records still fit into one
