@@ -21,6 +21,7 @@ const (
 	UnsafeDefault      Code = 1022
 	DuplicateColumn    Code = 1023 // column, table
 	UnsafeForReplicas  Code = 1024 // feature, workaround
+	MisreadByReplicas  Code = 1025 // feature, workaround
 )
 
 func statementErrors() []Info {
@@ -110,5 +111,11 @@ func statementErrors() []Info {
 			Text: "%s is not supported on MariaDB; %s", Args: []string{"feature", "workaround"},
 			Cause: "MariaDB would run the function on each replica too, whose rows could then differ.",
 			Hint:  "Use the workaround in the message."},
+		{Code: MisreadByReplicas, Errno: errno.NotSupportedYet, RPC: Unimplemented,
+			Text: "%s is refused, because replicas could run another statement than the primary; %s",
+			Args: []string{"feature", "workaround"},
+			Cause: "A server logs DDL with the current sql_mode and character set, even if it has parsed the text " +
+				"under others. A replica could then take part of a string for code, and run it with all privileges.",
+			Hint: "Use the workaround in the message, or have an administrator create the code."},
 	}
 }

@@ -45,7 +45,7 @@ var pure = []string{
 	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan",
 	"internal/sql/semantics", "internal/sql/logical", "internal/sql/props", "internal/sql/keyed",
 	"internal/sql/constraint", "internal/sql/program", "internal/gateway/tableaudit",
-	"internal/sql/grant", "internal/sql/ddl", "internal/sql/suggest", "internal/sql/schemadiff",
+	"internal/sql/misread", "internal/sql/grant", "internal/sql/ddl", "internal/sql/suggest", "internal/sql/schemadiff",
 	"internal/sql/shardschema", "internal/sql/param", "internal/sql/effort",
 	"internal/sql/catalog", "internal/sql/shardkey", "internal/sql/exact", "internal/sql/planner",
 	"internal/sql/globalindex", "internal/sql/placement", "internal/sql/reserved", "internal/topo/dbstate",

@@ -1,39 +1,59 @@
 package events
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
+	binlog "github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 const (
 	// maxScanBytes and scanTimeout limit a search of the binlog.
 	maxScanBytes = 4 << 30
 	scanTimeout  = 10 * time.Minute
-	// pageEvents is the number of binlog events per query. MariaDB blocks commits during the query.
-	pageEvents = 500
 	// maxFiles bounds the list of binlog files, whose newest come last.
 	maxFiles = 1 << 20
 	// maxStatements limits the statements that are kept of one file. The newest are kept.
 	maxStatements = 100_000
 )
 
-// traceBinlog advances the traces through the server's binlog, newest file first. It reads over
-// SQL, which also works for adopted servers and encrypted binlogs.
-func traceBinlog(ctx context.Context, db *dba.DB, traces []*trace) error {
+// searchBinlog traces each event through the server's binlog, newest file first.
+func (m *Manager) searchBinlog(ctx context.Context, events []*event) ([]*trace, error) {
 	ctx, cancel := context.WithTimeout(ctx, scanTimeout)
 	defer cancel()
-	var files *dba.Result
-	err := db.Session(ctx, func(c *dba.Conn) (err error) {
-		files, err = c.Query(ctx, "SHOW BINARY LOGS", maxFiles)
-		return err
+	var traces []*trace
+	err := m.cfg.DB.Session(ctx, func(c *dba.Conn) error {
+		names, err := newNameReader(ctx, c)
+		if err != nil {
+			return err
+		}
+		for _, e := range events {
+			spelled, err := names.spell(ctx, e.name)
+			if err != nil {
+				return err
+			}
+			traces = append(traces, &trace{name: spelled, altered: e.altered})
+		}
+		return m.advance(ctx, c, names, traces)
 	})
+	if err != nil {
+		return nil, fmt.Errorf("search the binlog for the status of events: %w", err)
+	}
+	return traces, nil
+}
+
+// advance moves the traces back until all are done, or the search has reached a limit.
+func (m *Manager) advance(ctx context.Context, c *dba.Conn, names nameReader, traces []*trace) error {
+	files, err := c.Query(ctx, "SHOW BINARY LOGS", maxFiles)
 	if err != nil {
 		return err
 	}
@@ -45,8 +65,11 @@ func traceBinlog(ctx context.Context, db *dba.DB, traces []*trace) error {
 			return fmt.Errorf("parse the size of %s: %w", files.Text(i, 0), err)
 		}
 		scanned += size
-		statements, err := readStatements(ctx, db, files.Text(i, 0))
-		if err != nil {
+		statements, err := m.readStatements(ctx, names, files.Text(i, 0))
+		// The file has just been purged, or is from before the server had GTIDs.
+		if errors.Is(err, dump.ErrPurged) || errors.Is(err, dump.ErrDiverged) {
+			return nil
+		} else if err != nil {
 			return err
 		}
 		for _, s := range slices.Backward(statements) {
@@ -54,35 +77,55 @@ func traceBinlog(ctx context.Context, db *dba.DB, traces []*trace) error {
 				t.undo(s)
 			}
 		}
+		if len(statements) >= maxStatements { // one that is missing may override those of older files
+			return nil
+		}
 	}
 	return nil
 }
 
-// readStatements returns the event statements in a binlog file, oldest first.
-func readStatements(ctx context.Context, db *dba.DB, file string) (out []statement, err error) {
-	const posColumn, typeColumn, endColumn, infoColumn = 1, 2, 4, 5
-	for from := "4"; ; {
-		res, err := db.Query(ctx, fmt.Sprintf("SHOW BINLOG EVENTS IN %s FROM %s LIMIT %d",
-			value.String(file), from, pageEvents))
+// readStatements returns the statements in a binlog file that affect events, oldest first. It uses
+// the replication protocol, which also works for adopted servers and encrypted binlogs. Unlike SHOW
+// BINLOG EVENTS, that gives each statement's time, sql_mode and character set.
+func (m *Manager) readStatements(ctx context.Context, names nameReader, file string) (out []statement, _ error) {
+	const firstOffset = 4
+	err := m.cfg.DB.Session(ctx, func(c *dba.Conn) error {
+		isMariaDB := c.Client().IsMariaDB()
+		end, err := dump.End(ctx, c.Client())
 		if err != nil {
-			return nil, err
+			return err
 		}
-		for i := range res.Rows {
-			info := res.Text(i, infoColumn)
-			if !strings.HasPrefix(res.Text(i, typeColumn), "Query") ||
-				!strings.Contains(strings.ToUpper(info), "EVENT") {
-				continue
+		stream, err := dump.Open(ctx, c.Client(), dump.Config{
+			StartAt: binlog.Coordinates{File: file, Offset: firstOffset}, ServerID: m.cfg.ReaderID(), KeepPartial: true,
+		})
+		if err != nil {
+			return err
+		}
+		defer stream.Close()
+		for {
+			e, err := stream.Next()
+			if err != nil {
+				return err
 			}
-			if s, ok := parseStatement(info); ok {
-				out = append(out[max(0, len(out)-maxStatements):], s)
+			if query, ok := e.Body.(*binlog.Query); ok {
+				charset := cmp.Or(names.charsets[strconv.Itoa(int(query.Client))], "utf8mb4")
+				mode := tailer.Statement{Session: *query, MariaDB: isMariaDB}.Mode()
+				mode.Space = parse.SpaceOf(charset)
+				if x := parseHeader(query.Text, mode); x != nil {
+					s, err := statementOf(x, func(n parse.TableName) (spelling, error) {
+						return names.read(ctx, n, charset, string(query.Database))
+					})
+					if err != nil {
+						return err
+					}
+					s.time = fmt.Sprint(e.Time)
+					out = append(out[max(0, len(out)+1-maxStatements):], s)
+				}
+			}
+			if at := stream.Coordinates(); at.File != file || !at.Before(end) {
+				return nil
 			}
 		}
-		if len(res.Rows) < pageEvents {
-			return out, nil
-		}
-		// MariaDB 11.4 and later report no end position within a transaction.
-		if from = res.Text(len(res.Rows)-1, endColumn); from == "0" {
-			from = res.Text(len(res.Rows)-1, posColumn)
-		}
-	}
+	})
+	return out, err
 }

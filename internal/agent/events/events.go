@@ -64,6 +64,8 @@ type Config struct {
 	HasBinlog func(context.Context) (bool, error)
 	// Changes returns a number that grows when an event may have been created.
 	Changes func() uint64
+	// ReaderID returns a server_id for a new reader of the binlog.
+	ReaderID func() uint32
 	// HeartbeatInterval is how often a primary writes its heartbeat.
 	HeartbeatInterval time.Duration
 	Log               *slog.Logger
@@ -250,7 +252,9 @@ func (m *Manager) startScheduler(ctx context.Context, fl *flavor.Flavor) error {
 	if mustPause, err := m.mustPause(read); mustPause || err != nil {
 		return err
 	}
-	return m.exec(ctx, fence.SetScheduler(fl, true))
+	// One event that cannot be disabled must not keep all others from running.
+	err := m.disableCompleted(ctx)
+	return errors.Join(err, m.exec(ctx, fence.SetScheduler(fl, true)))
 }
 
 // NoteDatabases gives the manager the current databases of the keyspace.
@@ -309,18 +313,6 @@ func (m *Manager) restoreFromBinlog(ctx context.Context, events []*event, record
 		err = errors.Join(err, m.restore(ctx, e, m.traced[*e]))
 	}
 	return err
-}
-
-// searchBinlog returns the trace of each event.
-func (m *Manager) searchBinlog(ctx context.Context, events []*event) ([]*trace, error) {
-	traces := make([]*trace, len(events))
-	for i, e := range events {
-		traces[i] = &trace{name: e.name}
-	}
-	if err := traceBinlog(ctx, m.cfg.DB, traces); err != nil {
-		return nil, fmt.Errorf("search the binlog for the status of events: %w", err)
-	}
-	return traces, nil
 }
 
 // trace finds the last status of each event in the binlog, or else in an older record.
@@ -386,7 +378,7 @@ func (m *Manager) restore(ctx context.Context, e *event, want status) error {
 
 // mayRunAgain reports whether an event that the previous primary had enabled has executions left.
 func (m *Manager) mayRunAgain(ctx context.Context, c *dba.Conn, e *event) (bool, error) {
-	completed, err := c.Query(ctx, e.completedSQL(), 1)
+	completed, err := c.Query(ctx, e.matchSQL(completedSQL()), 1)
 	if err != nil || len(completed.Rows) > 0 {
 		return false, err
 	}

@@ -93,14 +93,6 @@ func (e event) startedEarlierSQL(heartbeatInterval time.Duration) string {
 		" AND CONVERT_TZ(EXECUTE_AT, TIME_ZONE, '+00:00') <= " + end)
 }
 
-// completedSQL returns a query that has a row if e is a one-time event that this server has started
-// in an earlier term, or a recurring event whose end has passed. MySQL puts such an event into the
-// scheduler's queue if it is enabled, and cannot order it there. It may then run the event again,
-// or stop running all others.
-func (e event) completedSQL() string {
-	return e.matchSQL("LAST_EXECUTED >= EXECUTE_AT OR CONVERT_TZ(ENDS, TIME_ZONE, '+00:00') < UTC_TIMESTAMP()")
-}
-
 // matchSQL returns a query that has a row if e meets a condition on information_schema.EVENTS.
 func (e event) matchSQL(condition string) string {
 	return "SELECT 1 FROM information_schema.EVENTS WHERE EVENT_SCHEMA = " + value.String(e.name.database) +
@@ -119,7 +111,9 @@ const ranSinceAlteredSQL = "LAST_EXECUTED IS NOT NULL AND IFNULL(CONVERT_TZ(LAST
 // readEvents lists the events of all databases that match an optional WHERE clause.
 func readEvents(ctx context.Context, db *dba.DB, where string) ([]event, error) {
 	var out []event
-	err := db.EachRow(ctx, "SELECT EVENT_SCHEMA, EVENT_NAME, STATUS, FLOOR(UNIX_TIMESTAMP(LAST_ALTERED)),"+
+	// MariaDB shows LAST_ALTERED in the session's time zone, in which an hour can occur twice.
+	const inUTC = "/*M! SET STATEMENT time_zone = '+00:00' FOR */ "
+	err := db.EachRow(ctx, inUTC+"SELECT EVENT_SCHEMA, EVENT_NAME, STATUS, FLOOR(UNIX_TIMESTAMP(LAST_ALTERED)),"+
 		" ABS(UNIX_TIMESTAMP() - UNIX_TIMESTAMP(LAST_ALTERED)) > 1, DEFINER, CHARACTER_SET_CLIENT,"+
 		" COLLATION_CONNECTION, "+ranSinceAlteredSQL+" FROM information_schema.EVENTS"+where+
 		fmt.Sprint(" LIMIT ", maxEvents+1),

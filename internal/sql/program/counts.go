@@ -26,7 +26,7 @@ const (
 // read, and those that it may leave unchanged when it ends. It needs no catalog. The sets can be
 // too large, especially for a body that gateways cannot parse.
 func InheritedCounts(body []byte, mode parse.Mode) (read, kept Counts) {
-	outline, err := outlineOf(body, mode)
+	outline, err := OutlineOf(body, mode)
 	if err != nil {
 		return readWithoutWrite(parse.Lexemes(body, mode)), allCounts
 	}
@@ -38,12 +38,13 @@ func InheritedCounts(body []byte, mode parse.Mode) (read, kept Counts) {
 // MayChangeRowCount reports whether a body may run anything but declarations, control flow, cursors
 // and the assignments of its declared variables. It ignores the code that the body calls.
 func MayChangeRowCount(body []byte, mode parse.Mode) bool {
-	outline, err := outlineOf(body, mode)
+	outline, err := OutlineOf(body, mode)
 	return err != nil || outline.runsStatements
 }
 
-// outlineOf parses a body without its parameters and without a catalog.
-func outlineOf(body []byte, mode parse.Mode) (*Program, error) {
+// OutlineOf parses a body without its parameters and without a catalog. An error is an
+// *UnsupportedError.
+func OutlineOf(body []byte, mode parse.Mode) (*Program, error) {
 	p := &parser{src: body, out: &Program{Mode: mode}}
 	return p.parse()
 }

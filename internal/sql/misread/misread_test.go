@@ -1,0 +1,126 @@
+package misread
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+const (
+	run      = " PREPARE s FROM @q; EXECUTE s; "
+	hiding   = ` ALTER TABLE t COMMENT 'a\', RENAME TO other.t -- '; `
+	notFound = " DECLARE CONTINUE HANDLER FOR NOT FOUND SET @done = 1; "
+	anyError = " DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; "
+)
+
+var bodies = []struct {
+	statements     string
+	mysql, mariaDB fault
+}{
+	// DDL in the body.
+	{hiding + "SET sql_mode = '';", fault{}, fault{}},
+	{"CALL other(); SET foreign_key_checks = 0;" + hiding, fault{}, fault{}},
+	{"SET sql_mode = ''; ALTER TABLE t COMMENT '\u5907\u6ce8'; INSERT INTO t VALUES ('\\\\');", fault{}, fault{}},
+	{"SET sql_mode = 'NO_BACKSLASH_ESCAPES';" + hiding, ambiguousDDL, ambiguousDDL},
+	{"SET @a = 1, @@SESSION.`SQL_MODE` = @m;" + hiding, ambiguousDDL, ambiguousDDL},
+	{"SET sql_mod\u00e9 = @m;" + hiding, ambiguousDDL, ambiguousDDL},
+	{"SET @a = 1, NAMES gbk; DROP TABLE `\u8868`;", ambiguousDDL, ambiguousDDL},
+	{"SET CHARSET latin1; DROP TABLE t\u00e0;", ambiguousDDL, ambiguousDDL},
+	{"SET character_set_client = gbk; DROP TABLE `\u8868`;", ambiguousDDL, ambiguousDDL},
+	{"SET STATEMENT sql_mode = '' FOR" + hiding, ambiguousDDL, ambiguousDDL},
+	{"LOOP" + hiding + "SET sql_mode = @m; END LOOP;", ambiguousDDL, ambiguousDDL},
+	{"DECLARE EXIT HANDLER FOR 1146" + hiding + "SET sql_mode = @m; DO 1;", ambiguousDDL, ambiguousDDL},
+	{"DECLARE CONTINUE HANDLER FOR 1146 SET sql_mode = @m; DO 1;" + hiding, ambiguousDDL, ambiguousDDL},
+	{"SET @q = 'SET @a = 1, sql_mode = @m';" + run + hiding, ambiguousDDL, ambiguousDDL},
+	{"/*!50003 SET sql_mode = @m */;" + hiding, ambiguousDDL, ambiguousDDL},
+	{"DO 1 /*!80499 ; SET sql_mode = @m */;" + hiding, unreadable, unreadable},
+
+	// The settings between PREPARE and EXECUTE.
+	{run, fault{}, unknownText},
+	{"PREPARE s FROM 'DO ?'; WHILE @n DO SET @n = f(); EXECUTE s USING @n; END WHILE;", fault{}, fault{}},
+	{"DECLARE EXIT HANDLER FOR 1146 CALL note(); PREPARE s FROM 'DO 1'; EXECUTE S;", fault{}, fault{}},
+	{"IF @a THEN PREPARE s FROM 'DO 1'; ELSE PREPARE s FROM 'DO 2'; END IF; EXECUTE s;", fault{}, fault{}},
+	{"EXECUTE s;", staleExecute, staleExecute},
+	{"IF @a THEN PREPARE s FROM 'DO 1'; END IF; EXECUTE s;", staleExecute, staleExecute},
+	{"b: BEGIN LEAVE b; PREPARE s FROM 'DO 1'; END; EXECUTE s;", staleExecute, staleExecute},
+	{"PREPARE s FROM 'DO 1'; SET sql_mode = @m; EXECUTE s;", staleExecute, staleExecute},
+	{"PREPARE s FROM 'DO 1'; LOOP EXECUTE s; CALL other(); END LOOP;", staleExecute, staleExecute},
+	{"PREPARE s FROM 'DO 1'; PREPARE u FROM 'DO 1'; EXECUTE u; EXECUTE s;", staleExecute, staleExecute},
+	{"DECLARE CONTINUE HANDLER FOR 1 CALL other(); PREPARE s FROM 'DO 1'; EXECUTE s;", staleExecute, staleExecute},
+	{"PREPARE s FROM 'DO 1'; BEGIN DECLARE EXIT HANDLER FOR 1 CALL o(); END; EXECUTE s;", staleExecute, staleExecute},
+
+	// The first words of a text.
+	{notFound + "SET @q = CONCAT('alter  table ', name);" + run, fault{}, fault{}},
+	{"SET @q = 'SELECT 1'; WHILE @a DO SET @q = CONCAT(@q, ', 2'); END WHILE;" + run, fault{}, fault{}},
+	{"IF @a THEN SET @q = 'SELECT 1'; ELSE SET @q = 'DO 1'; END IF;" + run, fault{}, fault{}},
+	{"SET @q = (SELECT IF(COUNT(*), 'DO 0', 'DROP TABLE t') FROM u);" + run, fault{}, fault{}},
+	{"DECLARE v TEXT DEFAULT CONCAT('SELECT ', name); SET @q = v;" + run, fault{}, fault{}},
+	{"SET @q = 'SET STATEMENT sql_mode = @m FOR DO 1';" + run, fault{}, unknownText},
+	{"SET @q = CONCAT('CREATE ', name);" + run, fault{}, unknownText},
+	{"SET @q = IF(@a, 'DO 1', name);" + run, fault{}, unknownText},
+	{"SET @q = 'DO 1'; SET @a = f();" + run, fault{}, unknownText},
+	{"SET @q = 'DO 1'; SET @a = (@q := name);" + run, fault{}, unknownText},
+	{"SET @q = 'DO 1'; INSERT INTO t VALUES (1);" + run, fault{}, unknownText},
+	{"SET @e = 'DO 1'; SET @`\u00e9` = name; PREPARE s FROM @e; EXECUTE s;", fault{}, unknownText},
+	{anyError + "SET @q = CONCAT('DO ', name);" + run, fault{}, unknownText},
+	{notFound + "SET @q = CONCAT('DO ', f());" + run, fault{}, unknownText},
+	{"DECLARE v CHAR(2) DEFAULT 'SELECT'; SET @q = CONCAT(v, name);" + run, fault{}, unknownText},
+	{"DECLARE v TEXT DEFAULT 'DO 1'; CALL other(v); SET @q = v;" + run, fault{}, unknownText},
+	{"DECLARE v TEXT DEFAULT 'DO 1'; SELECT name INTO v; SET @q = v;" + run, fault{}, unknownText},
+	{"EXECUTE IMMEDIATE name;", fault{}, unknownText},
+	{"SET @q = 'DO 1'; GOTO x;" + run, unreadable, unreadable},
+}
+
+// checkProcedure returns the error of the parser or of CheckCode.
+func checkProcedure(statements string, isMariaDB bool) error {
+	sql := []byte("CREATE PROCEDURE p(name TEXT) BEGIN " + statements + " END")
+	mode := parse.Mode{MariaDB: isMariaDB, Version: 80400}
+	tree, err := parse.Parse(sql, mode)
+	if err != nil {
+		return err
+	}
+	return CheckCode(tree, sql, mode)
+}
+
+func TestCheckCode(t *testing.T) {
+	for _, b := range bodies {
+		for isMariaDB, want := range map[bool]fault{false: b.mysql, true: b.mariaDB} {
+			err := checkProcedure(b.statements, isMariaDB)
+			if (err == nil) != (want == fault{}) || !strings.Contains(fmt.Sprint(err), want.what) {
+				t.Errorf("%s (MariaDB: %t): got %v, want %q", b.statements, isMariaDB, err, want.what)
+			}
+		}
+	}
+}
+
+func TestCheckPrefix(t *testing.T) {
+	const other = "SET STATEMENT lock_wait_timeout = 1 FOR "
+	for sql, isRefused := range map[string]bool{
+		"SET STATEMENT sql_mode = '' FOR ALTER TABLE t COMMENT 'a'":   false,
+		`SET STATEMENT sql_mode = '' FOR INSERT INTO t VALUES ('\\')`: false,
+		other + hiding: false,
+		"SET STATEMENT sql_mode = '' FOR" + hiding:                           true,
+		other + "SET STATEMENT sql_mode = '' FOR" + hiding:                   true,
+		"SET STATEMENT sql_mode = ORACLE FOR CREATE PROCEDURE p() EXECUTE s": true,
+	} {
+		mode := parse.Mode{MariaDB: true}
+		tree, err := parse.Parse([]byte(sql), mode)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := CheckPrefix(tree, []byte(sql), mode); (err != nil) != isRefused {
+			t.Errorf("%s: got %v", sql, err)
+		}
+	}
+}
+
+func FuzzCheckCode(f *testing.F) {
+	for _, b := range bodies {
+		f.Add(b.statements, true)
+	}
+	f.Fuzz(func(_ *testing.T, body string, isMariaDB bool) {
+		_ = checkProcedure(body, isMariaDB) // it must end without a panic
+	})
+}
