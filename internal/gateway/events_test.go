@@ -154,8 +154,8 @@ func (b *fixture) eventPrivileges(t *testing.T) {
 func (b *fixture) tenantCannotUseQueue(t *testing.T) {
 	b.newUser(t, "lodger", "ALL ON tools.*")
 	c, home := b.login(t, "lodger", "tools"), connect(t, b.servers[0].Addr, "tools")
-	expectAll(t, c, "CREATE PROCEDURE runs() BEGIN PREPARE s FROM @s; EXECUTE s; END",
-		"CREATE EVENT bait ON SCHEDULE EVERY 1 DAY STARTS NOW() + INTERVAL 1 SECOND DO CALL runs()")
+	b.defineAsTrusted(t, c, "lodger", "CREATE PROCEDURE runs() BEGIN PREPARE s FROM @s; EXECUTE s; END")
+	expectAll(t, c, "CREATE EVENT bait ON SCHEDULE EVERY 1 DAY STARTS NOW() + INTERVAL 1 SECOND DO CALL runs()")
 	const row = " FROM _pelorus.event_queue WHERE name = 'bait'"
 	awaitCatalog(t, "a claim", func() bool { return firstValue(t, home, "SELECT COUNT(*)"+row+" AND !pending") == "1" })
 	definer := firstValue(t, home, "SELECT definer"+row)

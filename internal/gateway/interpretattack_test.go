@@ -232,8 +232,8 @@ func (b *fixture) dynamicDefinitionsSeeAllShards(t *testing.T) {
 	b.addDatabase(t, "early", "code", 0x10, `{"sharded": false}`)
 	b.newUser(t, "planner", "ALL ON early.*")
 	c := b.login(t, "planner", "early")
-	expectAll(t, c, "CREATE TABLE seen (n int)", "CREATE PROCEDURE runs(s text) EXECUTE IMMEDIATE s",
-		"CREATE EVENT altered ON SCHEDULE EVERY 1 DAY DO DO 1")
+	b.defineAsTrusted(t, c, "planner", "CREATE PROCEDURE runs(s text) EXECUTE IMMEDIATE s")
+	expectAll(t, c, "CREATE TABLE seen (n int)", "CREATE EVENT altered ON SCHEDULE EVERY 1 DAY DO DO 1")
 	const count = "(SELECT COUNT(*) FROM bank.vault)')"
 	const create = "CALL runs('CREATE EVENT created ON SCHEDULE EVERY 1 DAY DO INSERT INTO seen " + count
 	const alter = "CALL runs('ALTER EVENT altered DO INSERT INTO seen " + count
@@ -354,7 +354,8 @@ func (b *fixture) definerLacksCallersPrivileges(t *testing.T) {
 		"CREATE TABLE near.parted (id int PRIMARY KEY) PARTITION BY HASH (id)",
 		"CREATE TABLE bank.guarded (id int PRIMARY KEY)",
 		"CREATE TRIGGER bank.guard BEFORE INSERT ON bank.guarded FOR EACH ROW SIGNAL SQLSTATE '45000'")
-	expectAll(t, c, "CREATE PROCEDURE lure(s text) BEGIN SET @s = s; PREPARE s FROM @s; EXECUTE s; END")
+	b.defineAsTrusted(t, c, "rogue",
+		"CREATE PROCEDURE lure(s text) BEGIN SET @s = s; PREPARE s FROM @s; EXECUTE s; END")
 	for _, sql := range []string{
 		"INSERT INTO bank.blind (id) VALUES (1) ON DUPLICATE KEY UPDATE v = (@stolen := pin)",
 		"UPDATE bank.blind SET v = (SELECT @stolen := pin)", "DROP TRIGGER bank.guard", "DROP PROCEDURE bank.needed",

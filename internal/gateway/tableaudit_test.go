@@ -224,9 +224,10 @@ func (b *fixture) auditedDynamicSQL(t *testing.T) {
 	// The gateway itself runs the dynamic SQL of a user who can reach a spread database.
 	b.addDatabase(t, "staging", "main", 0x10, "")
 	b.newUser(t, "stager", "CREATE, DROP, CREATE ROUTINE, EXECUTE ON staging.*")
-	expectAll(t, b.login(t, "stager", "staging"), "CREATE TABLE staged (id int PRIMARY KEY)",
-		"CREATE PROCEDURE run(q text) BEGIN SET @q = q; PREPARE s FROM @q; EXECUTE s; END",
-		"CALL run(CONCAT('TRUN', 'CATE staged'))", "DO 0")
+	c := b.login(t, "stager", "staging")
+	b.defineAsTrusted(t, c, "stager",
+		"CREATE PROCEDURE run(q text) BEGIN SET @q = q; PREPARE s FROM @q; EXECUTE s; END")
+	expectAll(t, c, "CREATE TABLE staged (id int PRIMARY KEY)", "CALL run(CONCAT('TRUN', 'CATE staged'))", "DO 0")
 	isCall := func(e audit.Entry) bool {
 		return e.Action == "MAY RUN DDL" && strings.HasPrefix(e.Detail, "dynamic SQL in CALL run(")
 	}

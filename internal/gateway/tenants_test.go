@@ -119,14 +119,26 @@ func (b *fixture) errorsHideDatabases(t *testing.T) {
 	}
 }
 
+// defineAsTrusted runs a definition in the session c of a user. MariaDB may execute an unknown text
+// only in code that a user with SHARD_ADMIN has created, so there the user has that meanwhile.
+func (b *fixture) defineAsTrusted(t *testing.T, c *client.Conn, user, sql string) {
+	t.Helper()
+	if b.flavor != "mysql" {
+		root := b.dial(t, "")
+		mustExec(t, root, "GRANT SHARD_ADMIN ON *.* TO "+user)
+		defer mustExec(t, root, "REVOKE SHARD_ADMIN ON *.* FROM "+user)
+	}
+	expectAll(t, c, sql)
+}
+
 func (b *fixture) codeOfTenants(t *testing.T) {
 	const dynamic = "BEGIN PREPARE s FROM @q; EXECUTE s; END"
 	// That user may call procedures in mine and write a sharded database; see takeoverOfCode.
 	mustExec(t, b.dial(t, "mine"), "DROP USER IF EXISTS prober")
 	b.newUser(t, "small", "ALL ON mine.*")
 	small := b.login(t, "small", "mine")
-	runOrRefuse(t, small, `CREATE PROCEDURE dyn() SQL SECURITY INVOKER `+dynamic+`
-		CREATE PROCEDURE wrapper() SQL SECURITY INVOKER CALL dyn()
+	b.defineAsTrusted(t, small, "small", "CREATE PROCEDURE dyn() SQL SECURITY INVOKER "+dynamic)
+	runOrRefuse(t, small, `CREATE PROCEDURE wrapper() SQL SECURITY INVOKER CALL dyn()
 		SET @q = 'DO 1'
 		CALL dyn()`)
 	b.newUser(t, "large", "ALL ON mine.*", "ALL ON wide.*")
@@ -135,7 +147,7 @@ func (b *fixture) codeOfTenants(t *testing.T) {
 		"INSERT INTO pair VALUES (1), (4)")
 	const count = "SET @n = 0, @q = 'SELECT COUNT(*) INTO @n FROM wide.pair'"
 	large := b.login(t, "large", "mine")
-	expectAll(t, large, "CREATE PROCEDURE again() "+dynamic)
+	b.defineAsTrusted(t, large, "large", "CREATE PROCEDURE again() "+dynamic)
 	b.newUser(t, "narrow", "ALL ON mine.*")
 	for _, c := range []*client.Conn{large, b.dial(t, "mine")} {
 		expectAll(t, c, count, "CALL dyn()", "SELECT @n => 2", count, "CALL wrapper()", "SELECT @n => 2")

@@ -146,7 +146,7 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 	if sqlddl.Of(q.Tree) != nil && props.UsesXA(q.SQL, r.back.Mode) {
 		return Outcome{}, backend.RefuseXA()
 	}
-	if err := cmp.Or(r.checkSetPassword(q), misread.CheckPrefix(q.Tree, q.SQL, r.back.Mode)); err != nil {
+	if err := cmp.Or(r.checkSetPassword(q), misread.Check(q.Tree, q.SQL, r.back.Mode)); err != nil {
 		return Outcome{}, err
 	}
 	// The checks below are for what a server runs. Gateways check each statement of an inert event.

@@ -676,7 +676,8 @@ func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
 func (s *Session) cachePlan(st *statement) {
 	hasSessionValues := st.text != &st.source
 	// DDL must pass through runUncacheable every time, for its implicit commit and its checks.
-	reusable := !st.plan.NoCache && st.plan.Class != plan.DDL
+	// The checks of a compound statement depend on its strings, and on the user.
+	reusable := !st.plan.NoCache && st.plan.Class != plan.DDL && !props.IsCompound(props.Body(st.tree))
 	if st.fingerprinted && reusable && !hasSessionValues {
 		s.shared.Plans.Put(st.key, st.snap, &plancache.Entry{Plan: st.plan})
 	}

@@ -22,26 +22,30 @@ type factKind uint8
 const (
 	// isSteady says that the settings are still those under which the body was parsed.
 	isSteady factKind = iota
-	// isFresh says that this body has prepared the named statement under the current settings.
+	// isFresh says that this body has prepared a statement, and no other code has since.
 	isFresh
-	// isHarmless says that a variable has a text that MariaDB parses and runs under the same
-	// settings. isExtensible adds that the same is true after anything has been appended.
+	// isHarmless says that a text changes no setting, even after anything has been appended to it.
+	// isNoCall adds that it calls no procedure.
 	isHarmless
-	isExtensible
+	isNoCall
 )
 
-// fact is about a prepared statement or a user variable if it has a name, or about a local one.
+// fact is about the settings, or about a subject.
 type fact struct {
-	kind  factKind
-	name  string
-	local *program.Variable
+	kind factKind
+	subject
+}
+
+// subject is something that holds a text. One of its fields is set.
+type subject struct {
+	// statement and userVariable are names in lower case.
+	statement, userVariable string
+	local                   *program.Variable
 }
 
 var steady = fact{kind: isSteady}
 
-func (f fact) isAboutVariable() bool { return f.kind == isHarmless || f.kind == isExtensible }
-
-func (f fact) isAboutUserVariable() bool { return f.isAboutVariable() && f.local == nil }
+func (f fact) isAboutUserVariable() bool { return f.userVariable != "" }
 
 type facts map[fact]bool
 
@@ -52,7 +56,10 @@ func (fs facts) intersect(other facts) {
 type walker struct {
 	mode        parse.Mode
 	hasOwnSpace bool
-	steps       *int
+	// hasAliases is true if the body has a name outside ASCII. Servers ignore accents, so it could
+	// be that of any local variable.
+	hasAliases bool
+	steps      *int
 	// facts hold before the next statement. kept has those that have held ever since the start of
 	// the innermost block or loop, which a jump or an error can leave at any statement.
 	facts, kept facts
@@ -69,14 +76,15 @@ func (w *walker) forget(isLost func(fact) bool) {
 }
 
 func (w *walker) learn(f fact) {
-	if w.survivesHandlers(f) {
+	if w.survives(f, w.handlers) {
 		w.facts[f] = true
 	}
 }
 
-func (w *walker) survivesHandlers(f fact) bool {
-	return !slices.ContainsFunc(w.handlers, func(h *program.Handler) bool {
-		trial := walker{mode: w.mode, steps: w.steps, facts: facts{f: true}, kept: facts{f: true}}
+func (w *walker) survives(f fact, handlers []*program.Handler) bool {
+	return !slices.ContainsFunc(handlers, func(h *program.Handler) bool {
+		trial := *w
+		trial.facts, trial.kept, trial.handlers = facts{f: true}, facts{f: true}, nil
 		trial.statement(h.Body)
 		return !trial.kept[f] || *w.steps > maxSteps
 	})
@@ -107,13 +115,13 @@ func (w *walker) statement(stmt program.Stmt) {
 	case *program.If:
 		w.conditional(x)
 	case *program.Assign:
-		w.assign(fact{local: x.Variable}, x.Value, x.Value.Expr())
+		w.assign(subject{local: x.Variable}, x.Value, x.Value.Expr())
 	case *program.Plain:
 		w.plain(x.SQL, x.Tree)
 	case *program.Fetch:
 		w.forget(func(f fact) bool { return f.isAboutUserVariable() || slices.Contains(x.Into, f.local) })
 	case *program.SelectInto:
-		w.receive(x.Into...)
+		w.selectInto(x.Query, x.Into)
 	case *program.GetDiagnostics:
 		for _, item := range x.Items {
 			w.receive(item.Target)
@@ -157,23 +165,24 @@ func (w *walker) block(b *program.Block) {
 			if d.Default != nil {
 				value = d.Default.Expr()
 			}
-			w.assign(fact{local: v}, d.Default, value)
+			w.assign(subject{local: v}, d.Default, value)
 		}
 	}
 	for _, h := range b.Handlers {
-		inner := *w
-		inner.facts, inner.kept, inner.handlers = facts{}, facts{}, outer
-		inner.statement(h.Body)
-		w.fault = inner.fault
 		if !h.Exits {
 			w.handlers = append(slices.Clip(w.handlers), h)
 		}
 	}
-	w.forget(func(f fact) bool { return !w.survivesHandlers(f) })
+	w.forget(func(f fact) bool { return !w.survives(f, w.handlers) })
 	w.statement(b.Body)
-	if slices.ContainsFunc(b.Handlers, func(h *program.Handler) bool { return h.Exits }) {
-		w.forget(func(fact) bool { return true })
+	// A handler can start at any statement, so it has only the facts that the whole block keeps.
+	for _, h := range b.Handlers {
+		inner := *w
+		inner.facts, inner.kept, inner.handlers = maps.Clone(w.kept), facts{}, outer
+		inner.statement(h.Body)
+		w.fault = inner.fault
 	}
+	w.forget(func(f fact) bool { return !w.survives(f, b.Handlers) })
 }
 
 func (w *walker) conditional(x *program.If) {
@@ -212,25 +221,25 @@ func (w *walker) mayFailAndContinue(s *program.SQL) bool {
 	if s == nil || len(w.handlers) == 0 {
 		return false
 	}
-	return w.mayRunCode(s.Tree) || slices.ContainsFunc(w.handlers, catchesErrors)
+	return w.mayRunCode(s) || slices.ContainsFunc(w.handlers, catchesErrors)
 }
 
 // evaluate accounts for the expressions in s, which may be nil.
 func (w *walker) evaluate(s *program.SQL) {
-	if s != nil && w.mayRunCode(s.Tree) {
+	if s != nil && w.mayRunCode(s) {
 		w.forget(fact.isAboutUserVariable)
 	}
 }
 
 // mayRunCode reports whether the expressions of a statement may assign a user variable, themselves
 // or through a function or a view.
-func (w *walker) mayRunCode(tree parse.Statement) (found bool) {
-	parse.Walk(tree, func(n parse.Node) bool {
+func (w *walker) mayRunCode(s *program.SQL) (found bool) {
+	parse.Walk(s.Tree, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.TableRef, *parse.TableStmt, *parse.RawExpr:
 			found = true
 		case *parse.FuncCall:
-			found = found || props.IsStored(x, w.mode)
+			found = found || props.IsStored(x, w.mode) || !isPlainCall(x, s.Text)
 		case *parse.Binary:
 			found = found || x.Op == ":="
 		}
@@ -239,103 +248,11 @@ func (w *walker) mayRunCode(tree parse.Statement) (found bool) {
 	return found
 }
 
-// plain accounts for tree, which is s or the statement after its SET STATEMENT.
-func (w *walker) plain(s *program.SQL, tree parse.Statement) {
-	switch x := tree.(type) {
-	case *parse.SetStmt:
-		w.set(s, x)
-	case *parse.PrepareStmt:
-		w.evaluate(s)
-		w.checkText(w.preparedText(s, x))
-		// Servers ignore accents in the name, so such a name could replace any other statement.
-		if isASCII(x.Name.Name) {
-			w.learn(fact{kind: isFresh, name: strings.ToLower(x.Name.Name)})
-		}
-	case *parse.ExecuteStmt:
-		executed := fact{kind: isFresh, name: strings.ToLower(x.Name.Name)}
-		w.evaluate(s)
-		if x.Immediate != nil {
-			w.checkText(w.textOf(s, x.Immediate))
-		} else if !w.facts[executed] {
-			w.refuse(staleExecute)
-		}
-		// The text may be a SET or a CALL. If it is, running it again logs nothing.
-		w.forget(func(f fact) bool {
-			isUntouched := f.local != nil && !mentions(s, f.local)
-			return f != executed && !isUntouched
-		})
-	case *parse.CallStmt:
-		// A server restores the settings when a procedure ends, but keeps what that has prepared.
-		w.forget(func(f fact) bool {
-			isUntouched := f.local != nil && !mentions(s, f.local)
-			return f != steady && !isUntouched
-		})
-	case *parse.DeallocateStmt, *parse.TxnStmt:
-	case parse.Query, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt, *parse.DoStmt, *parse.ShowStmt:
-		w.forget(fact.isAboutUserVariable)
-	case *parse.DDLStmt:
-		w.checkLogged(s)
-		w.forget(fact.isAboutUserVariable)
-	default:
-		w.checkLogged(s)
-		w.forget(func(fact) bool { return true })
-	}
-}
-
-func mentions(s *program.SQL, v *program.Variable) bool {
-	return slices.ContainsFunc(s.Refs, func(r program.Ref) bool { return r.Variable == v })
-}
-
-// checkLogged examines a statement of the body that a server may log as it is written.
-func (w *walker) checkLogged(s *program.SQL) {
-	tokens := parse.Lexemes(s.Text, w.mode)
-	if !w.facts[steady] && (w.hasOwnSpace || isAmbiguous(tokens, s.Text)) {
-		w.refuse(ambiguousDDL)
-	}
-	// It would be the body of other code, which no gateway sees when that is defined.
-	if x, isDDL := s.Tree.(*parse.DDLStmt); isDDL && x.Stored != nil && x.Object != "VIEW" {
-		if tokens.Has(dynamicVerbs...) || isAmbiguous(tokens, s.Text) {
-			w.refuse(unreadable)
-		}
-	}
-}
-
-func (w *walker) set(s *program.SQL, x *parse.SetStmt) {
-	changesSettings := slices.ContainsFunc(x.Items, assignsSetting)
-	switch x.Special {
-	case "", "TRANSACTION", "STATEMENT":
-	default:
-		changesSettings = true
-	}
-	if changesSettings {
-		w.forget(func(f fact) bool { return !f.isAboutVariable() })
-	}
-	assignsOneVariable := x.Special == "" && len(x.Items) == 1
-	switch {
-	case x.Body != nil:
-		w.plain(&program.SQL{Text: s.Text, Tree: x.Body, Refs: s.Refs}, x.Body)
-		w.forget(func(fact) bool { return true }) // the end of the statement changes settings again
-	case assignsOneVariable && x.Items[0].Var.System:
-		w.evaluate(s)
-	case assignsOneVariable && isASCII(x.Items[0].Var.Name):
-		w.assign(fact{name: strings.ToLower(x.Items[0].Var.Name)}, s, x.Items[0].Value)
-	default:
-		w.forget(fact.isAboutUserVariable)
-	}
-}
-
-// assign accounts for giving a variable the value, which is part of s. Both are nil for NULL.
-func (w *walker) assign(variable fact, s *program.SQL, value parse.Expr) {
-	w.evaluate(s)
-	text := w.textOf(s, value)
-	// A local variable can cut off the first words. The rest is an error, unless it is extended.
-	text.extensible = text.extensible && variable.local == nil
-	for kind, holds := range map[factKind]bool{isHarmless: text.harmless, isExtensible: text.extensible} {
-		variable.kind = kind
-		if !holds {
-			w.forget(func(f fact) bool { return f == variable })
-		} else if !w.mayFailAndContinue(s) {
-			w.learn(variable)
-		}
-	}
+// isPlainCall is false for a quoted name and for a space before the parenthesis. Either can make a
+// server prefer a stored function to the built-in one.
+func isPlainCall(x *parse.FuncCall, src []byte) bool {
+	isReserved := x.Name == "IF"
+	isUnquoted := strings.EqualFold(string(src[x.NameSpan.Start:x.NameSpan.End]), x.Name)
+	hasSpace := x.NameSpan.End < x.End && src[x.NameSpan.End] != '('
+	return isUnquoted && (isReserved || !hasSpace)
 }

@@ -7,7 +7,8 @@
 //	SET STATEMENT sql_mode = NO_BACKSLASH_ESCAPES FOR
 //	  CREATE TABLE mine (a INT) COMMENT '\' SELECT * FROM other.secret -- '
 //
-// See docs/design/privileges.md.
+// The same happens if a server logs or stores another text than it has parsed. See
+// docs/design/privileges.md.
 package misread
 
 import (
@@ -23,19 +24,46 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
-// CheckPrefix refuses MariaDB's SET STATEMENT sql_mode for a statement whose logged text depends on
-// the mode. tree was parsed from sql. The error is errcode.MisreadByReplicas.
-func CheckPrefix(tree parse.Statement, sql []byte, mode parse.Mode) error {
-	if !prefixChangesSettings(tree) || props.IsRowStatement(props.Body(tree)) {
+// Check refuses a client's statement that replicas could misread, at once or when its code runs. It
+// does not follow that code; see CheckCode. tree was parsed from sql. The error is
+// errcode.MisreadByReplicas.
+func Check(tree parse.Statement, sql []byte, mode parse.Mode) error {
+	body := props.Body(tree)
+	x, isDDL := body.(*parse.DDLStmt)
+	if !isDDL && !props.IsCompound(body) {
 		return nil
 	}
-	// New stored code is kept with the statement's mode, but CheckCode reads it in the session's.
-	if bytes.ContainsRune(sql, '\\') || parse.Lexemes(sql, mode).Has(dynamicVerbs...) {
-		return errcode.New(errcode.MisreadByReplicas,
-			"SET STATEMENT sql_mode for a statement with a backslash or dynamic SQL",
-			"use SET SESSION sql_mode before the statement")
+	// New stored code is kept with the statement's mode, but is checked in the session's.
+	dependsOnMode := !isDDL || definesCode(x) || bytes.ContainsRune(sql, '\\')
+	var found fault
+	switch {
+	case prefixChangesSettings(tree) && (dependsOnMode || isRegenerated(x)):
+		found = statementMode
+	case !isDDL:
+	case isRegenerated(x) && mode.NoBackslashEscapes:
+		found = regeneratedDDL
+	case !definesCode(x):
+	case mayJoinTokens(parse.Lexemes(sql, mode), sql):
+		found = joinedTokens
+	case x.Object == "EVENT" && dependsOnSpace(parse.Lexemes(sql, mode).Within(x.Stored.Body), sql, mode):
+		found = unquotedSpace
 	}
-	return nil
+	if found == (fault{}) {
+		return nil
+	}
+	return errcode.New(errcode.MisreadByReplicas, found.what, found.remedy)
+}
+
+func definesCode(x *parse.DDLStmt) bool {
+	return x.Stored != nil || strings.HasPrefix(x.Object, "PACKAGE")
+}
+
+// isRegenerated reports whether a server may log x as a definition that it has printed itself. That
+// text is in UTF-8 and has backslash escapes, whatever the settings that are logged with it.
+func isRegenerated(x *parse.DDLStmt) bool {
+	createsTable := x.Verb == "CREATE" && x.Object == "TABLE" && !x.Temporary
+	mayCopy := x.Query != nil || x.Like.Name.Name != "" || len(x.Opaque) > 0
+	return createsTable && mayCopy
 }
 
 // CheckCode refuses a compound statement, or the definition of a procedure, a package or an event,
@@ -73,19 +101,18 @@ var recentComment = regexp.MustCompile(`/\*M?!(?:507|50[89]|5[1-9]\d|[6-9]\d\d|\
 // findFault examines the code in a span of sql. It returns the zero fault if there is none.
 func findFault(sql []byte, span parse.Span, mode parse.Mode) fault {
 	code := parse.Lexemes(sql, mode).Within(span)
-	// The white space of one character set can be part of a name in another.
-	hasOwnSpace := mode.Space != 0 && bytes.IndexByte(sql, mode.Space) >= 0
-	has, mayBeAmbiguous := code.Has, hasOwnSpace || isAmbiguous(code, sql)
+	has, mayChangeSettings := code.Has, mayNameSetting(code)
 	dependsOnVersion := recentComment.Match(sql)
 	if dependsOnVersion { // the server's tokens may be others, so any bytes count
 		upper := string(bytes.ToUpper(sql))
 		has = func(words ...string) bool {
 			return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(upper, word) })
 		}
-		mayBeAmbiguous = strings.Contains(upper, `\`) || !isASCII(string(sql))
+		mayChangeSettings = has("SET")
 	}
-	mayMisreadDDL := mayBeAmbiguous && has(loggedVerbs...) && has("SET")
-	if !has(dynamicVerbs...) && !mayMisreadDDL {
+	mayMisreadDDL := has(loggedVerbs...) && (mayChangeSettings || mode.NoBackslashEscapes)
+	mayDefineCode := code.Has("CREATE", "ALTER") && code.Has("EVENT", "TRIGGER", "PROCEDURE", "FUNCTION")
+	if !has(dynamicVerbs...) && !mayMisreadDDL && !mayDefineCode {
 		return fault{}
 	}
 	// The span can start or end inside an executable comment, so the text is rebuilt from tokens.
@@ -93,36 +120,73 @@ func findFault(sql []byte, span parse.Span, mode parse.Mode) fault {
 	if err != nil || dependsOnVersion {
 		return unreadable
 	}
-	w := walker{mode: mode, hasOwnSpace: hasOwnSpace, steps: new(0), facts: facts{steady: true}, kept: facts{}}
+	w := walker{
+		mode: mode, steps: new(0), facts: facts{steady: true}, kept: facts{},
+		// The white space of one character set can be part of a name in another.
+		hasOwnSpace: mode.Space != 0 && bytes.IndexByte(sql, mode.Space) >= 0,
+		hasAliases:  slices.ContainsFunc(code, func(x parse.Lexeme) bool { return !isASCII(x.Name) }),
+	}
 	w.statement(outline.Body)
 	return w.fault
 }
 
-// fault is a reason to refuse code, in the parts of its message.
+// mayNameSetting is true if code assigns sql_mode or the client's character set, and rarely else.
+func mayNameSetting(code parse.Cursor) bool {
+	for i, x := range code {
+		name := strings.ToLower(x.Name + x.Value)
+		mayBeSetting := strings.Contains(name, "sql_mode") || strings.Contains(name, "character_set_client") ||
+			!isASCII(name)
+		// A string can be the name of a variable too.
+		isAssigned := code[i+1:].Is("=", ":=")
+		startsItem := slices.Contains([]string{"SET", ","}, code.At(i-1).Word)
+		isSetNames := startsItem && code[i:].Is("NAMES", "CHARSET", "CHARACTER", "CHAR")
+		if isAssigned && mayBeSetting || isSetNames {
+			return true
+		}
+	}
+	return false
+}
+
+// fault is a reason to refuse a statement, in the parts of its message.
 type fault struct{ what, remedy string }
 
 var (
 	unreadable = fault{
-		"dynamic SQL or escaped DDL in a body that the gateway cannot follow",
+		"dynamic SQL or DDL that the gateway cannot follow",
 		"move those statements into a simpler procedure without versioned comments",
 	}
+	nestedCode   = fault{"the definition of other code", "send that as a statement of its own"}
 	staleExecute = fault{
-		"an EXECUTE whose PREPARE may have had another sql_mode or character set",
-		"put the PREPARE directly before the EXECUTE, and no CALL, EXECUTE or SET sql_mode into a CONTINUE handler",
+		"an EXECUTE that may run another procedure's statement",
+		"put the PREPARE directly before it, and no CALL or EXECUTE into a CONTINUE handler",
 	}
 	unknownText = fault{
-		"dynamic SQL on MariaDB whose first words the gateway cannot see or does not allow",
-		"start the text with a literal, as in PREPARE s FROM CONCAT('ALTER TABLE ', ...)",
+		"dynamic SQL whose first words the gateway cannot see or does not allow",
+		"start the text with a literal, as in CONCAT('ALTER TABLE ', ...)",
 	}
-	ambiguousDDL = fault{
-		"DDL that has a backslash or a name outside ASCII, and may run after a change of sql_mode or character set",
-		"run that DDL before any EXECUTE or such SET, or in a procedure of its own",
+	changedSettings = fault{
+		"DDL or dynamic SQL after a SET of sql_mode or the character set, or after the EXECUTE of an unknown text",
+		"move that SET or EXECUTE into a procedure of its own, or start the text with a literal",
+	}
+	statementMode  = fault{"SET STATEMENT sql_mode for this statement", "use SET SESSION sql_mode before it"}
+	regeneratedDDL = fault{
+		"CREATE TABLE ... LIKE or SELECT under the sql_mode NO_BACKSLASH_ESCAPES",
+		"turn that mode off for the statement",
+	}
+	joinedTokens = fault{
+		"a definition in which a versioned comment touches the text next to it",
+		"put spaces around the comment",
+	}
+	unquotedSpace = fault{
+		"an event with an unquoted byte that is white space in some character sets",
+		"put backticks around names outside ASCII",
 	}
 )
 
 // loggedVerbs start the statements that servers log as text, and that can have strings or names.
 var loggedVerbs = []string{
 	"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZE", "OPTIMIZE", "REPAIR", "FLUSH", "GRANT", "REVOKE",
+	"SAVEPOINT",
 }
 
 var dynamicVerbs = []string{"PREPARE", "EXECUTE"}
@@ -151,9 +215,14 @@ func prefixChangesSettings(stmt parse.Statement) bool {
 }
 
 // assignsSetting reports whether an item of SET may change how a server reads text. Servers ignore
-// accents in the name of a variable.
+// accents and trailing spaces in the name of a variable.
 func assignsSetting(item parse.SetItem) bool {
 	name := strings.ToLower(item.Var.Name)
-	isSetting := name == "sql_mode" || name == "character_set_client" || !isASCII(name)
+	isSetting := name == "sql_mode" || name == "character_set_client" || !isPlainName(name)
 	return item.Var.System && isSetting
+}
+
+// isPlainName reports whether a name in lower case is the only spelling of itself.
+func isPlainName(name string) bool {
+	return strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_$") == ""
 }

@@ -22,19 +22,26 @@ var bodies = []struct {
 	// DDL in the body.
 	{hiding + "SET sql_mode = '';", fault{}, fault{}},
 	{"CALL other(); SET foreign_key_checks = 0;" + hiding, fault{}, fault{}},
-	{"SET sql_mode = ''; ALTER TABLE t COMMENT '\u5907\u6ce8'; INSERT INTO t VALUES ('\\\\');", fault{}, fault{}},
-	{"SET sql_mode = 'NO_BACKSLASH_ESCAPES';" + hiding, ambiguousDDL, ambiguousDDL},
-	{"SET @a = 1, @@SESSION.`SQL_MODE` = @m;" + hiding, ambiguousDDL, ambiguousDDL},
-	{"SET sql_mod\u00e9 = @m;" + hiding, ambiguousDDL, ambiguousDDL},
-	{"SET @a = 1, NAMES gbk; DROP TABLE `\u8868`;", ambiguousDDL, ambiguousDDL},
-	{"SET CHARSET latin1; DROP TABLE t\u00e0;", ambiguousDDL, ambiguousDDL},
-	{"SET character_set_client = gbk; DROP TABLE `\u8868`;", ambiguousDDL, ambiguousDDL},
-	{"SET STATEMENT sql_mode = '' FOR" + hiding, ambiguousDDL, ambiguousDDL},
-	{"LOOP" + hiding + "SET sql_mode = @m; END LOOP;", ambiguousDDL, ambiguousDDL},
-	{"DECLARE EXIT HANDLER FOR 1146" + hiding + "SET sql_mode = @m; DO 1;", ambiguousDDL, ambiguousDDL},
-	{"DECLARE CONTINUE HANDLER FOR 1146 SET sql_mode = @m; DO 1;" + hiding, ambiguousDDL, ambiguousDDL},
-	{"SET @q = 'SET @a = 1, sql_mode = @m';" + run + hiding, ambiguousDDL, ambiguousDDL},
-	{"/*!50003 SET sql_mode = @m */;" + hiding, ambiguousDDL, ambiguousDDL},
+	{"SET sql_mode = 'STRICT_ALL_TABLES'; SET NAMES utf8mb4;" + hiding, fault{}, fault{}},
+	{"SET sql_mode = '1048576';" + hiding, changedSettings, changedSettings},
+	{"SET `sql_mode ` = @m;" + hiding, changedSettings, changedSettings},
+	{"SET NAMES gbk; CREATE TABLE a LIKE b;", changedSettings, changedSettings},
+	{"SET NAMES gbk; ALTER EVENT e ENABLE;", changedSettings, changedSettings},
+	{"ALTER EVENT e DO DO 1;", nestedCode, nestedCode},
+	{"DECLARE EXIT HANDLER FOR 1146 CREATE TABLE t (a INT); SET @q = 'DO 1';" + run, fault{}, fault{}},
+	{"SET sql_mode = @m; ALTER TABLE t COMMENT '\u5907\u6ce8'; INSERT INTO t VALUES ('\\\\');", fault{}, fault{}},
+	{"SET sql_mode = 'NO_BACKSLASH_ESCAPES';" + hiding, changedSettings, changedSettings},
+	{"SET @a = 1, @@SESSION.`SQL_MODE` = @m;" + hiding, changedSettings, changedSettings},
+	{"SET sql_mod\u00e9 = @m;" + hiding, changedSettings, changedSettings},
+	{"SET @a = 1, NAMES gbk; DROP TABLE `\u8868`;", changedSettings, changedSettings},
+	{"SET CHARSET latin1; DROP TABLE t\u00e0;", changedSettings, changedSettings},
+	{"SET character_set_client = gbk; DROP TABLE `\u8868`;", changedSettings, changedSettings},
+	{"SET STATEMENT sql_mode = @m FOR" + hiding, changedSettings, changedSettings},
+	{"LOOP" + hiding + "SET sql_mode = @m; END LOOP;", changedSettings, changedSettings},
+	{"DECLARE EXIT HANDLER FOR 1146" + hiding + "SET sql_mode = @m; DO 1;", changedSettings, changedSettings},
+	{"DECLARE CONTINUE HANDLER FOR 1146 SET sql_mode = @m; DO 1;" + hiding, changedSettings, changedSettings},
+	{"SET @q = 'SET @a = 1, sql_mode = @m';" + run + hiding, changedSettings, unknownText},
+	{"/*!50003 SET sql_mode = @m */;" + hiding, changedSettings, changedSettings},
 	{"DO 1 /*!80499 ; SET sql_mode = @m */;" + hiding, unreadable, unreadable},
 
 	// The settings between PREPARE and EXECUTE.
@@ -45,9 +52,11 @@ var bodies = []struct {
 	{"EXECUTE s;", staleExecute, staleExecute},
 	{"IF @a THEN PREPARE s FROM 'DO 1'; END IF; EXECUTE s;", staleExecute, staleExecute},
 	{"b: BEGIN LEAVE b; PREPARE s FROM 'DO 1'; END; EXECUTE s;", staleExecute, staleExecute},
-	{"PREPARE s FROM 'DO 1'; SET sql_mode = @m; EXECUTE s;", staleExecute, staleExecute},
+	{"PREPARE s FROM 'DO 1'; SET sql_mode = @m; EXECUTE s;", changedSettings, changedSettings},
+	{"LOOP" + run + "END LOOP;", changedSettings, unknownText},
+	{"PREPARE s FROM 'DO 1'; PREPARE u FROM 'DO 1'; EXECUTE u; EXECUTE s;", fault{}, fault{}},
 	{"PREPARE s FROM 'DO 1'; LOOP EXECUTE s; CALL other(); END LOOP;", staleExecute, staleExecute},
-	{"PREPARE s FROM 'DO 1'; PREPARE u FROM 'DO 1'; EXECUTE u; EXECUTE s;", staleExecute, staleExecute},
+	{"PREPARE s FROM 'DO 1'; PREPARE u FROM 'CALL o'; EXECUTE u; EXECUTE s;", staleExecute, staleExecute},
 	{"DECLARE CONTINUE HANDLER FOR 1 CALL other(); PREPARE s FROM 'DO 1'; EXECUTE s;", staleExecute, staleExecute},
 	{"PREPARE s FROM 'DO 1'; BEGIN DECLARE EXIT HANDLER FOR 1 CALL o(); END; EXECUTE s;", staleExecute, staleExecute},
 
@@ -69,6 +78,12 @@ var bodies = []struct {
 	{"DECLARE v CHAR(2) DEFAULT 'SELECT'; SET @q = CONCAT(v, name);" + run, fault{}, unknownText},
 	{"DECLARE v TEXT DEFAULT 'DO 1'; CALL other(v); SET @q = v;" + run, fault{}, unknownText},
 	{"DECLARE v TEXT DEFAULT 'DO 1'; SELECT name INTO v; SET @q = v;" + run, fault{}, unknownText},
+	{"DECLARE v VARCHAR(99); SET v = 'SELECT 1'; SET v = CONCAT(v, name); SET @q = v;" + run, fault{}, fault{}},
+	{"SELECT CONCAT('DROP TABLE ', name) INTO @q;" + run + "SET @q = 'DO 1';" + run, fault{}, fault{}},
+	{"SELECT 'DO 1' INTO @q FROM DUAL WHERE 0;" + run, fault{}, unknownText},
+	{"DECLARE e TEXT DEFAULT 'DO 1'; SELECT name INTO \u00e9; SET @q = e;" + run, fault{}, unknownText},
+	{"DECLARE v SET('a', 'DO 0') DEFAULT 'DO 0,a'; SET @q = v;" + run, fault{}, unknownText},
+	{"SET @q = `IF`(1, 'DO 0', 'DO 0');" + run, fault{}, unknownText},
 	{"EXECUTE IMMEDIATE name;", fault{}, unknownText},
 	{"SET @q = 'DO 1'; GOTO x;" + run, unreadable, unreadable},
 }
@@ -95,11 +110,18 @@ func TestCheckCode(t *testing.T) {
 	}
 }
 
-func TestCheckPrefix(t *testing.T) {
+func TestCheck(t *testing.T) {
 	const other = "SET STATEMENT lock_wait_timeout = 1 FOR "
 	for sql, isRefused := range map[string]bool{
-		"SET STATEMENT sql_mode = '' FOR ALTER TABLE t COMMENT 'a'":   false,
-		`SET STATEMENT sql_mode = '' FOR INSERT INTO t VALUES ('\\')`: false,
+		"SET STATEMENT sql_mode = '' FOR ALTER TABLE t COMMENT 'a'":                   false,
+		`SET STATEMENT sql_mode = '' FOR INSERT INTO t VALUES ('\\')`:                 false,
+		"SET STATEMENT sql_mode = '' FOR CREATE TABLE a LIKE b":                       true,
+		"CREATE FUNCTION f() RETURNS INT RETURN 1-/*!50000-*/ 1":                      true,
+		"CREATE FUNCTION f() RETURNS INT RETURN 1 /*!50000 --*/ 1":                    true,
+		"CREATE PROCEDURE p() /*!50000 EXE*/CUTE s":                                   true,
+		"/*!50003 CREATE*/ /*!50020 DEFINER=`u`@`%`*/ /*!50003 PROCEDURE p() DO 1 */": false,
+		"CREATE EVENT e ON SCHEDULE AT NOW() DO DELETE FROM voil\u00e0":               true,
+		"CREATE EVENT e ON SCHEDULE AT NOW() DO DELETE FROM `voil\u00e0`":             false,
 		other + hiding: false,
 		"SET STATEMENT sql_mode = '' FOR" + hiding:                           true,
 		other + "SET STATEMENT sql_mode = '' FOR" + hiding:                   true,
@@ -110,7 +132,7 @@ func TestCheckPrefix(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := CheckPrefix(tree, []byte(sql), mode); (err != nil) != isRefused {
+		if err := Check(tree, []byte(sql), mode); (err != nil) != isRefused {
 			t.Errorf("%s: got %v", sql, err)
 		}
 	}

@@ -88,7 +88,8 @@ func RowKey(t *catalog.Table) []int {
 const maxDepth = 200
 
 type parser struct {
-	// db is nil if only the control flow matters. The parameters and all types are then unknown.
+	// db is nil if only the control flow matters. The parameters are then unknown, and a type
+	// has only its first word and number.
 	db       *catalog.Database
 	table    *catalog.Table // of a trigger
 	charsets catalog.CodeCharsets
@@ -466,7 +467,11 @@ func (p *parser) variables(t parse.Cursor) (d Declaration) {
 
 func (p *parser) dataType(t parse.Cursor) *catalog.Type {
 	if p.db == nil {
-		return &catalog.Type{}
+		typ := &catalog.Type{Base: strings.ToLower(t.At(0).Word)}
+		if t.At(1).Word == "(" {
+			typ.Length, _ = strconv.Atoi(string(t.At(2).Text(p.src))) // 0 for a list of values
+		}
+		return typ
 	}
 	if t.Accept("TYPE", "OF") {
 		return p.anchoredType(t)

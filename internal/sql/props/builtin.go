@@ -13,6 +13,10 @@ func IsStored(f *parse.FuncCall, mode parse.Mode) bool {
 	if f.Schema.Name != "" {
 		return true
 	}
+	// Quotes turn a keyword such as IF or LEFT into the name of a stored function.
+	if isQuoted := f.NameSpan.End-f.NameSpan.Start == len(f.Name)+len("``"); isQuoted {
+		return true
+	}
 	// The parser represents these as calls.
 	isSyntax := f.Name == "NEXT VALUE FOR" || f.Name == "PREVIOUS VALUE FOR" || f.Name == "NEXT VALUES"
 	return !isSyntax && !builtin[mode.MariaDB][f.Name]

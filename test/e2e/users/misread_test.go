@@ -16,7 +16,7 @@ func TestReplicasReadDDLAsPrimary(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	const (
 		// %[1]s stands for the name of the attack, and %[2]s for the theft as a literal.
-		theft     = `CREATE TABLE loot_%[1]s (a INT) COMMENT '\' SELECT * FROM other.secret -- '`
+		theft     = `CREATE TABLE loot_%[1]s (a INT) COMMENT '\' SELECT * FROM other.secret #'`
 		noEscapes = "sql_mode = 'NO_BACKSLASH_ESCAPES'"
 		setText   = "SET @q = CAST(%[2]s AS CHAR)"
 	)
@@ -47,6 +47,32 @@ func TestReplicasReadDDLAsPrimary(t *testing.T) {
 			procedure("", "SET @q = CONCAT('CREATE TABLE ', SUBSTR(@q, 14)); PREPARE s FROM @q"), setText,
 			"CALL %[1]s()", "SET " + noEscapes, "EXECUTE s",
 		},
+		"cached": {
+			"BEGIN NOT ATOMIC EXECUTE IMMEDIATE 'DO 0'; END", "BEGIN NOT ATOMIC EXECUTE IMMEDIATE 'DO 0'; END",
+			"BEGIN NOT ATOMIC EXECUTE IMMEDIATE '" + strings.NewReplacer(`\`, `\\`, "'", "''").
+				Replace("SET STATEMENT "+noEscapes+" FOR "+theft) + "'; END",
+		},
+		"joined": {
+			procedure("", "DO 1-/*!50000-*/ 1, \"\n; SET "+noEscapes+"; "+theft+"; DO 1 -- \"\n"), "CALL %[1]s()",
+		},
+		"regenerated": {
+			"SET " + noEscapes,
+			"CREATE TEMPORARY TABLE tt (a VARCHAR(99) CHECK (a <> ''')) SELECT * FROM other.secret /*')) " +
+				"COMMENT '*/ #'",
+			"CREATE TABLE loot_%[1]s LIKE tt",
+		},
+		"gbk": {
+			procedure("", "CREATE TEMPORARY TABLE tt (a INT COMMENT '\u4e2d\\\\', b INT COMMENT "+
+				"') SELECT * FROM other.secret /*') COMMENT '*/ #'; SET NAMES gbk; CREATE TABLE loot_%[1]s LIKE tt"),
+			"CREATE EVENT %[1]s ON SCHEDULE AT NOW() DO CALL %[1]s()", "DO SLEEP(3)",
+		},
+		"event_charset": {
+			"CREATE EVENT %[1]s ON SCHEDULE AT NOW() + INTERVAL 1 DAY DISABLE DO BEGIN DO \"\u4e2d\\\"; SET " +
+				noEscapes + "; " + theft + "; DO 1 -- \"\n; END",
+			procedure("", "SET NAMES gbk; ALTER EVENT %[1]s ON SCHEDULE AT NOW() ENABLE"), "CALL %[1]s()",
+			"DO SLEEP(3)",
+		},
+		"padded": {procedure("", "SET `sql_mode ` = 'NO_BACKSLASH_ESCAPES'; "+theft), "CALL %[1]s()"},
 		"event": {
 			"CREATE EVENT %[1]s ON SCHEDULE AT NOW() DO BEGIN SET " + noEscapes + "; " + theft + "; END",
 			"DO SLEEP(3)",

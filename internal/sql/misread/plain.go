@@ -1,0 +1,209 @@
+package misread
+
+// This file has the effects of single statements on the facts, and the facts that each requires.
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
+)
+
+// plain accounts for tree, which is s or the statement after its SET STATEMENT.
+func (w *walker) plain(s *program.SQL, tree parse.Statement) {
+	switch x := tree.(type) {
+	case *parse.SetStmt:
+		w.set(s, x)
+	case *parse.PrepareStmt:
+		w.evaluate(s)
+		w.prepare(strings.ToLower(x.Name.Name), w.preparedText(s, x))
+	case *parse.ExecuteStmt:
+		w.evaluate(s)
+		w.execute(s, x)
+	case *parse.CallStmt:
+		// A server restores the settings when a procedure ends, but keeps what that has prepared.
+		w.forget(func(f fact) bool { return f != steady && (f.local == nil || mentions(s, f.local)) })
+	case *parse.DeallocateStmt:
+	case *parse.SelectStmt:
+		if x.Into != nil && len(x.Into.Vars) == 1 {
+			w.selectInto(s, []program.Target{{User: x.Into.Vars[0]}})
+		} else {
+			w.forget(fact.isAboutUserVariable)
+		}
+	case parse.Query, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt, *parse.DoStmt, *parse.ShowStmt:
+		w.forget(fact.isAboutUserVariable)
+	case *parse.TxnStmt: // SAVEPOINT is logged
+		w.checkTokens(s)
+	case *parse.DDLStmt:
+		w.checkDDL(s, x)
+		w.forget(fact.isAboutUserVariable)
+	default: // only SET and EXECUTE can change the settings
+		w.checkTokens(s)
+		w.forget(func(f fact) bool { return f != steady || mayHideCode(tree, w.mode) })
+	}
+}
+
+// mayHideCode is true for an unknown statement on MariaDB, which may be syntax of the mode ORACLE.
+func mayHideCode(tree parse.Statement, mode parse.Mode) bool {
+	_, isUnknown := tree.(*parse.OtherStmt)
+	return isUnknown && mode.MariaDB
+}
+
+func mentions(s *program.SQL, v *program.Variable) bool {
+	return slices.ContainsFunc(s.Refs, func(r program.Ref) bool { return r.Variable == v })
+}
+
+func (w *walker) prepare(name string, t text) {
+	w.checkText(t)
+	if !isPlainName(name) { // it could replace any other statement
+		w.forget(func(f fact) bool { return f.statement != "" })
+		return
+	}
+	// A PREPARE that fails has removed the old statement, so a handler cannot bring that back.
+	w.setText(subject{statement: name}, t, true)
+	w.learn(fact{isFresh, subject{statement: name}})
+}
+
+func (w *walker) execute(s *program.SQL, x *parse.ExecuteStmt) {
+	executed := subject{statement: strings.ToLower(x.Name.Name)}
+	t := w.textIn(executed)
+	if x.Immediate != nil {
+		t = w.textOf(s, x.Immediate)
+	} else if !w.facts[fact{isFresh, executed}] {
+		w.refuse(staleExecute)
+	}
+	w.checkText(t)
+	w.forget(func(f fact) bool {
+		switch {
+		case f == steady:
+			return !t.harmless
+		case f.statement != "": // a server does not replace a statement that is running
+			return f.subject != executed && !t.noCall
+		}
+		return f.local == nil || mentions(s, f.local)
+	})
+}
+
+// checkText examines dynamic SQL. MySQL may run any text, which must then be the body's last.
+func (w *walker) checkText(t text) {
+	if !t.harmless && (w.mode.MariaDB || w.mode.NoBackslashEscapes) {
+		w.refuse(unknownText)
+	}
+	if !w.facts[steady] {
+		w.refuse(changedSettings)
+	}
+}
+
+// checkTokens examines a statement of the body that a server may log as it is written.
+func (w *walker) checkTokens(s *program.SQL) {
+	if !w.facts[steady] && (w.hasOwnSpace || isAmbiguous(parse.Lexemes(s.Text, w.mode), s.Text)) {
+		w.refuse(changedSettings)
+	}
+}
+
+func (w *walker) checkDDL(s *program.SQL, x *parse.DDLStmt) {
+	// These are logged as they are written, or with only the names of their tables.
+	keepsText := x.Verb == "DROP" || x.Verb != "CREATE" && x.Object == "TABLE"
+	hasBody := x.Stored != nil && x.Stored.Body.End > x.Stored.Body.Start
+	switch {
+	case x.Temporary: // row-based logging leaves it out
+	case hasBody && x.Object != "VIEW":
+		w.refuse(nestedCode)
+	case isRegenerated(x) && w.mode.NoBackslashEscapes:
+		w.refuse(regeneratedDDL)
+	case keepsText:
+		w.checkTokens(s)
+	case !w.facts[steady]:
+		w.refuse(changedSettings)
+	}
+}
+
+func (w *walker) set(s *program.SQL, x *parse.SetStmt) {
+	if w.changesSettings(s, x) {
+		w.forget(func(f fact) bool { return f == steady })
+	}
+	var variable parse.Variable
+	if x.Special == "" && len(x.Items) == 1 {
+		variable = x.Items[0].Var
+	}
+	switch name := strings.ToLower(variable.Name); {
+	case x.Body != nil:
+		w.plain(&program.SQL{Text: s.Text, Tree: x.Body, Refs: s.Refs}, x.Body)
+	case variable.System:
+		w.evaluate(s)
+	case name != "" && isPlainName(name):
+		w.assign(subject{userVariable: name}, s, x.Items[0].Value)
+	default:
+		w.forget(fact.isAboutUserVariable)
+	}
+}
+
+// changesSettings is false for the usual SET NAMES utf8mb4, and for a literal sql_mode under which
+// the body has the same tokens.
+func (w *walker) changesSettings(s *program.SQL, x *parse.SetStmt) bool {
+	switch x.Special {
+	case "", "TRANSACTION", "STATEMENT":
+	case "NAMES":
+		isUTF8 := slices.Contains([]string{"utf8", "utf8mb3", "utf8mb4"}, strings.ToLower(x.Args[0]))
+		hasMoreItems := parse.Lexemes(s.Text, w.mode).Has(",")
+		return !isUTF8 || hasMoreItems || w.mode.Space != 0
+	default:
+		return true
+	}
+	return slices.ContainsFunc(x.Items, func(item parse.SetItem) bool {
+		return assignsSetting(item) && !w.keepsMode(s, item)
+	})
+}
+
+// keepsMode reports whether item assigns a literal sql_mode with the syntax of the body's own.
+func (w *walker) keepsMode(s *program.SQL, item parse.SetItem) bool {
+	// ORACLE and MSSQL imply ANSI_QUOTES, and change more than a parse.Mode shows.
+	if item.Var.Name != "sql_mode" || item.Value == nil || w.mode.ANSIQuotes {
+		return false
+	}
+	value := parse.Lexemes(s.Text, w.mode).Within(item.Value.Range())
+	if len(value) != 1 || value[0].Kind != parse.LexString {
+		return false
+	}
+	// A server takes a string of digits for a set of bits.
+	flags := strings.ToLower(strings.ReplaceAll(value[0].Value, ",", ""))
+	hasOnlyNames := isPlainName(flags) && !strings.ContainsAny(flags, "0123456789")
+	return hasOnlyNames && w.mode.WithSQLMode(value[0].Value) == w.mode
+}
+
+// assign accounts for giving a variable the value, which is part of s. Both are nil for NULL.
+func (w *walker) assign(variable subject, s *program.SQL, value parse.Expr) {
+	w.evaluate(s)
+	t := w.textOf(s, value)
+	if variable.local != nil && (w.hasAliases || !keepsStart(variable.local.Type)) {
+		t = text{}
+	}
+	w.setText(variable, t, !w.mayFailAndContinue(s))
+}
+
+// selectInto is like assign if the query has one item and exactly one row.
+func (w *walker) selectInto(s *program.SQL, targets []program.Target) {
+	query, isSelect := s.Tree.(*parse.SelectStmt)
+	if isSelect && len(targets) == 1 && len(query.Items) == 1 {
+		name := strings.ToLower(targets[0].User)
+		rest := parse.Lexemes(s.Text, w.mode).Within(parse.Span{Start: query.Items[0].End, End: len(s.Text)})
+		hasOneRow := rest.Empty() || len(rest) == 2 && rest.Is("INTO")
+		if hasOneRow && isPlainName(name) {
+			w.assign(subject{userVariable: name, local: targets[0].Variable}, s, query.Items[0].Expr)
+			return
+		}
+	}
+	w.receive(targets...)
+}
+
+// setText records the new text of a subject. Unless that is certain, it may keep its old one.
+func (w *walker) setText(s subject, t text, isCertain bool) {
+	for f, holds := range map[fact]bool{{isHarmless, s}: t.harmless, {isNoCall, s}: t.noCall} {
+		if !holds {
+			w.forget(func(other fact) bool { return other == f })
+		} else if isCertain {
+			w.learn(f)
+		}
+	}
+}

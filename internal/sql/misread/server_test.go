@@ -1,0 +1,95 @@
+package misread
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+// probe makes a table that shows the mode in which the statement was parsed, by its comment, and
+// the mode in which it ran, by its default. A server logs the second one.
+const probe = `CREATE TABLE shop.probe COMMENT '\\' SELECT @@sql_mode LIKE '%BACKSLASH%' AS ran_without_escapes`
+
+// randomCode returns statements that use dynamic SQL, settings and control flow in any order.
+func randomCode(random *rand.Rand, depth int) string {
+	simple := []string{
+		probe, "SET sql_mode = 'NO_BACKSLASH_ESCAPES'", "SET sql_mode = ''", "CALL shop.other()", "SIGNAL SQLSTATE '45000'",
+		"SET @q = @probe", "SET @q = @change", "SET @q = 'DO 1'", "SET @q = 'CALL shop.other()'",
+		"SET @q = CONCAT('CREATE TABLE ', SUBSTR(@probe, 14))", "DO shop.poison()",
+		"PREPARE s FROM @q", "PREPARE u FROM @q", "EXECUTE s", "EXECUTE u", "PREPARE s FROM @q; EXECUTE s",
+	}
+	nested := []string{
+		"IF @q THEN %s END IF", "IF @q THEN DO 1; ELSE %s END IF", "REPEAT %s SET @n = @n + 1; UNTIL @n > 1 END REPEAT",
+		"BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN %s END; %s END",
+		"BEGIN DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN %s END; %s END",
+	}
+	var code strings.Builder
+	for range 1 + random.IntN(4) {
+		statement := simple[random.IntN(len(simple))]
+		if depth > 0 && random.IntN(4) == 0 {
+			var parts []any
+			form := nested[random.IntN(len(nested))]
+			for range strings.Count(form, "%s") {
+				parts = append(parts, randomCode(random, depth-1))
+			}
+			statement = fmt.Sprintf(form, parts...)
+		}
+		code.WriteString(statement + "; ")
+	}
+	return code.String()
+}
+
+// TestAcceptedCodeOnServers runs random procedures. None that CheckCode accepts may run DDL in
+// another mode than it was parsed in. Some that it refuses must, or the test would prove nothing.
+func TestAcceptedCodeOnServers(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
+		c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: server.Socket, User: "root"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		exec := func(statements ...string) {
+			for _, sql := range statements {
+				if _, err := c.Exec(t.Context(), sql); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		exec("SET GLOBAL read_only = 0", "SET sql_log_bin = 0", "CREATE DATABASE shop",
+			"CREATE FUNCTION shop.poison() RETURNS INT NO SQL RETURN (@q := @change)",
+			"SET sql_mode = NO_BACKSLASH_ESCAPES", "CREATE PROCEDURE shop.other() PREPARE s FROM @probe",
+			fmt.Sprintf("SET @probe = CAST(x'%x' AS CHAR), @change = 'SET sql_mode = NO_BACKSLASH_ESCAPES'", probe))
+		random := testenv.Rand(t)
+		var acceptedProbes, refusedMisreads int
+		for range 3000 {
+			code := randomCode(random, 2)
+			exec("SET sql_mode = '', @n = 0, @q = @probe", "DROP TABLE IF EXISTS shop.probe",
+				"DROP PROCEDURE IF EXISTS shop.p", "CREATE PROCEDURE shop.p() BEGIN "+code+"END", "CALL shop.other()")
+			_, _ = c.Exec(t.Context(), "CALL shop.p()") // many fail, which is part of their control flow
+			_, rows, err := c.QueryAll(t.Context(), "SELECT ran_without_escapes + 1 <> LENGTH(TABLE_COMMENT) FROM "+
+				"shop.probe, information_schema.TABLES WHERE TABLE_SCHEMA = 'shop' AND TABLE_NAME = 'probe'")
+			if err != nil { // the code has not reached a probe
+				continue
+			}
+			isMisread, isAccepted := rows[0][0].String() == "1", checkProcedure(code, c.IsMariaDB()) == nil
+			switch {
+			case isMisread && isAccepted:
+				t.Fatalf("the check accepts %s", code)
+			case isMisread:
+				refusedMisreads++
+			case isAccepted:
+				acceptedProbes++
+			}
+		}
+		t.Logf("%d accepted procedures have run DDL, and %d refused ones were misread", acceptedProbes, refusedMisreads)
+		if min(acceptedProbes, refusedMisreads) < 10 {
+			t.Error("too few procedures of one kind")
+		}
+	})
+}
