@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"strings"
@@ -292,6 +293,23 @@ func (b *fixture) distantRoutineUsesItsRows(t *testing.T) {
 		"INSERT INTO at_home VALUES (6)", "SELECT distant.total() => 5")
 }
 
+// hiddenNameOf returns the start of the names of the hidden variables that a call sends to servers.
+func (b *fixture) hiddenNameOf(t *testing.T, c *client.Conn, call string) (name string) {
+	var conns []*client.Conn
+	for _, server := range b.servers {
+		direct := connect(t, server.Addr, "")
+		expectAll(t, direct, "TRUNCATE mysql.general_log", "SET GLOBAL log_output = 'TABLE', general_log = ON")
+		conns = append(conns, direct)
+	}
+	expectAll(t, c, call)
+	pattern := regexp.MustCompile(`pelorus\.local[0-9a-f]{24}`)
+	for _, direct := range conns {
+		mustExec(t, direct, "SET GLOBAL general_log = OFF")
+		name = cmp.Or(name, pattern.FindString(runLine(direct, "SELECT argument FROM mysql.general_log")))
+	}
+	return name
+}
+
 func (b *fixture) hiddenVariablesStaySecret(t *testing.T) {
 	// The two collations make the gateway pass w in a user variable.
 	expectAll(t, connect(t, b.addr, "bank"), "CREATE PROCEDURE verify(guess varbinary(20)) BEGIN "+
@@ -308,14 +326,11 @@ func (b *fixture) hiddenVariablesStaySecret(t *testing.T) {
 	expectNoSecret(t, c, "CALL bank.verify('x')", "SELECT * FROM information_schema.OPTIMIZER_TRACE", "SHOW PROFILES")
 	expectAll(t, c, "ROLLBACK", "SET profiling = DEFAULT, optimizer_trace = DEFAULT")
 
-	// Each user has other names, which that user's digests show.
+	// Each user has other names, which only the servers see.
 	root := connect(t, b.addr, "bank")
-	expectAll(t, c, "CREATE PROCEDURE own(w text) CASE w WHEN (SELECT MAX(v) FROM t) THEN DO 1; END CASE",
-		"CALL own('0')")
-	pattern := regexp.MustCompile(`pelorus\.local[0-9a-f]{24}`)
-	own := pattern.FindString(runLine(c, "SHOW PELORUS DIGESTS"))
-	other := pattern.FindString(strings.ReplaceAll(runLine(root, "SHOW PELORUS DIGESTS"), own, ""))
-	if own == "" || other == "" {
+	expectAll(t, c, "CREATE PROCEDURE own(w text) CASE w WHEN (SELECT MAX(v) FROM t) THEN DO 1; END CASE")
+	own, other := b.hiddenNameOf(t, c, "CALL own('0')"), b.hiddenNameOf(t, root, "CALL verify('x')")
+	if own == "" || other == "" || own == other {
 		t.Fatalf("the hidden variables of two users start with %q and %q", own, other)
 	}
 	// Even with the name, the code of another user can neither read nor assign the operand of CASE.
@@ -398,7 +413,7 @@ func (b *fixture) callerLacksDefinersPrivileges(t *testing.T) {
 		{"1235 ", "SHOW TABLES LIKE 'vault'; UPDATE counter SET n = FOUND_ROWS()", count + "2"},
 		{"", "SHOW COLUMNS FROM counter", count + "2"},
 		{"1235 ", "UPDATE counter SET n = (SELECT LENGTH(name) FROM own_name)", count + "2"},
-		{"1370 ", "UPDATE counter SET n = `rank`(n)", count + "2"},
+		{"", "UPDATE counter SET n = `rank`(n)", count + "3"},
 	} {
 		name := fmt.Sprintf("goes_on%d()", i)
 		// The last statement makes the gateway run the procedure.

@@ -43,7 +43,7 @@ func Check(tree parse.Statement, sql []byte, mode parse.Mode) error {
 	case isRegenerated(x) && mode.NoBackslashEscapes:
 		found = regeneratedDDL
 	case !definesCode(x):
-	case mayJoinTokens(parse.Lexemes(sql, mode), sql):
+	case mayJoinTokens(sql, mode):
 		found = joinedTokens
 	case x.Object == "EVENT" && dependsOnSpace(parse.Lexemes(sql, mode).Within(x.Stored.Body), sql, mode):
 		found = unquotedSpace
@@ -174,7 +174,7 @@ var (
 		"turn that mode off for the statement",
 	}
 	joinedTokens = fault{
-		"a definition in which a versioned comment touches the text next to it",
+		"a definition in which the marks of a versioned comment are all that separates two tokens",
 		"put spaces around the comment",
 	}
 	unquotedSpace = fault{

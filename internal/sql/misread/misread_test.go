@@ -118,6 +118,7 @@ func TestCheck(t *testing.T) {
 		"SET STATEMENT sql_mode = '' FOR CREATE TABLE a LIKE b":                       true,
 		"CREATE FUNCTION f() RETURNS INT RETURN 1-/*!50000-*/ 1":                      true,
 		"CREATE FUNCTION f() RETURNS INT RETURN 1 /*!50000 --*/ 1":                    true,
+		"CREATE FUNCTION f() RETURNS INT RETURN 1/*!+2*/ --/* c */1":                  false,
 		"CREATE PROCEDURE p() /*!50000 EXE*/CUTE s":                                   true,
 		"/*!50003 CREATE*/ /*!50020 DEFINER=`u`@`%`*/ /*!50003 PROCEDURE p() DO 1 */": false,
 		"CREATE EVENT e ON SCHEDULE AT NOW() DO DELETE FROM voil\u00e0":               true,

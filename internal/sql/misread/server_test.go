@@ -18,7 +18,8 @@ const probe = `CREATE TABLE shop.probe COMMENT '\\' SELECT @@sql_mode LIKE '%BAC
 // randomCode returns statements that use dynamic SQL, settings and control flow in any order.
 func randomCode(random *rand.Rand, depth int) string {
 	simple := []string{
-		probe, "SET sql_mode = 'NO_BACKSLASH_ESCAPES'", "SET sql_mode = ''", "CALL shop.other()", "SIGNAL SQLSTATE '45000'",
+		probe, "SET sql_mode = 'NO_BACKSLASH_ESCAPES'", "SET sql_mode = ''", "CALL shop.other()",
+		"SIGNAL SQLSTATE '45000'",
 		"SET @q = @probe", "SET @q = @change", "SET @q = 'DO 1'", "SET @q = 'CALL shop.other()'",
 		"SET @q = CONCAT('CREATE TABLE ', SUBSTR(@probe, 14))", "DO shop.poison()",
 		"PREPARE s FROM @q", "PREPARE u FROM @q", "EXECUTE s", "EXECUTE u", "PREPARE s FROM @q; EXECUTE s",

@@ -6,35 +6,36 @@ package misread
 import (
 	"bytes"
 	"slices"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // mayJoinTokens reports whether tokens could merge when a server removes the marks of executable
 // comments from the text that it stores and logs. 1-/*!50000-*/ becomes the start of a comment.
-func mayJoinTokens(tokens parse.Cursor, sql []byte) bool {
-	isSpace := func(c byte) bool { return strings.IndexByte(" \t\r\n", c) >= 0 }
-	isInComment := false
+func mayJoinTokens(sql []byte, mode parse.Mode) bool {
+	if !bytes.Contains(sql, []byte("/*!")) && !bytes.Contains(sql, []byte("/*M!")) {
+		return false
+	}
+	tokens := parse.Lexemes(sql, mode)
+	var joined []byte
 	previous := 0
 	for _, x := range tokens {
-		gap := sql[previous:x.Start]
-		opens := bytes.Contains(gap, []byte("/*!")) || bytes.Contains(gap, []byte("/*M!"))
-		isInComment = isInComment || opens
-		mayClose := isInComment && bytes.Contains(gap, []byte("*/"))
-		startsApart := previous == 0 || len(gap) > 0 && isSpace(gap[0])
-		switch {
-		case startsApart || !opens && !mayClose:
-		case !bytes.HasPrefix(gap, []byte("*/")) || sql[previous-1] == '-':
-			return true
-		case len(gap) > len("*/") && !isSpace(gap[len("*/")]):
-			return true
-		case len(gap) == len("*/") && !slices.Contains([]string{";", ",", ")"}, x.Word):
-			return true
+		// White space in the middle of a gap may be inside a comment that the server removes whole.
+		if gap := sql[previous:x.Start]; len(bytes.Trim(gap, " \t\r\n")) < len(gap) {
+			joined = append(joined, ' ')
+		} else if len(gap) > 0 && !hasMark(gap) {
+			joined = append(joined, "/**/"...)
 		}
-		previous = x.End
+		joined, previous = append(joined, sql[x.Start:x.End]...), x.End
 	}
-	return false
+	return !slices.EqualFunc(tokens, parse.Lexemes(joined, mode), func(a, b parse.Lexeme) bool {
+		return bytes.Equal(sql[a.Start:a.End], joined[b.Start:b.End])
+	})
+}
+
+// hasMark reports whether the text between two tokens may start or end an executable comment.
+func hasMark(gap []byte) bool {
+	return bytes.ContainsRune(gap, '!') || !bytes.HasPrefix(gap, []byte("/*"))
 }
 
 // dependsOnSpace reports whether a character set with another Mode.Space would find other tokens.
@@ -45,7 +46,8 @@ func dependsOnSpace(tokens parse.Cursor, sql []byte, mode parse.Mode) bool {
 	for _, x := range tokens {
 		text := sql[x.Start:x.End]
 		isQuoted := x.Kind == parse.LexString || bytes.ContainsAny(text, "`\"'")
-		if !isQuoted && hasSpace(text) || mode.Space != 0 && hasSpace(sql[previous:x.Start]) {
+		followsSpace := mode.Space != 0 && hasSpace(sql[previous:x.Start])
+		if !isQuoted && hasSpace(text) || followsSpace {
 			return true
 		}
 		previous = x.End

@@ -53,8 +53,11 @@ func TestDefiners(t *testing.T) {
 			attack := func(database string, definers map[string]string) {
 				db := open(t, fx.Gateway, "leg", password, database)
 				db.SetMaxOpenConns(1)
+				// On MariaDB, only such a user can create a procedure that executes any text.
+				exec(t, root, "GRANT SHARD_ADMIN ON *.* TO leg")
 				exec(t, db, "DROP PROCEDURE step", "CREATE PROCEDURE step() SQL SECURITY INVOKER "+
 					"BEGIN PREPARE s FROM @q; EXECUTE s; END")
+				exec(t, root, "REVOKE SHARD_ADMIN ON *.* FROM leg")
 				for routine, definer := range definers {
 					got, err := runThrough(t, db, routine, "SELECT CURRENT_USER()")
 					if !strings.HasPrefix(got, definer) {
