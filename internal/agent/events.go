@@ -19,7 +19,8 @@ const eventWriteTimeout = 2 * time.Second
 func (a *Agent) newEvents() *events.Manager {
 	admin := cmp.Or(a.rootDB(), a.db) // only root may name root as a definer or kill its events
 	return events.New(events.Config{
-		HeartbeatInterval: a.cfg.HeartbeatInterval, ReaderID: a.streamer.ReaderID,
+		HeartbeatInterval: a.cfg.HeartbeatInterval,
+		ReaderID:          func() uint32 { return a.streamer.ReaderID() }, // the streamer is created later
 
 		DB: a.db, Admin: admin, Mode: a.eventsMode, HasBinlog: a.hasMergedBinlog, Changes: a.reader.Changes, Log: a.log,
 	})

@@ -119,16 +119,14 @@ func (b *fixture) errorsHideDatabases(t *testing.T) {
 	}
 }
 
-// defineAsTrusted runs a definition in the session c of a user. MariaDB may execute an unknown text
-// only in code that a user with SHARD_ADMIN has created, so there the user has that meanwhile.
+// defineAsTrusted runs a definition in the session c of a user, who has SHARD_ADMIN meanwhile. No
+// other user can create code that executes an unknown text, but an import can bring such code.
 func (b *fixture) defineAsTrusted(t *testing.T, c *client.Conn, user, sql string) {
 	t.Helper()
-	if b.flavor != "mysql" {
-		root := b.dial(t, "")
-		mustExec(t, root, "GRANT SHARD_ADMIN ON *.* TO "+user)
-		defer mustExec(t, root, "REVOKE SHARD_ADMIN ON *.* FROM "+user)
-	}
+	root := b.dial(t, "")
+	mustExec(t, root, "GRANT SHARD_ADMIN ON *.* TO "+user)
 	expectAll(t, c, sql)
+	mustExec(t, root, "REVOKE SHARD_ADMIN ON *.* FROM "+user)
 }
 
 func (b *fixture) codeOfTenants(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/misread"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -326,6 +327,11 @@ func (v *Variables) applySettings(next *SystemVars) error {
 		}
 		if strings.Contains(sqlMode, "MSSQL") {
 			return errcode.New(errcode.BadVariableValue, "sql_mode", "MSSQL (the gateway cannot parse [quoted] names)")
+		}
+		// MariaDB would log the values of unknown options without their quotes; see sql/misread.
+		if strings.Contains(sqlMode, misread.UnsafeMode) {
+			return errcode.New(errcode.BadVariableValue, "sql_mode",
+				misread.UnsafeMode+" (replicas could take an unknown option for code)")
 		}
 		return err
 	})

@@ -24,9 +24,10 @@ const (
 	isSteady factKind = iota
 	// isFresh says that this body has prepared a statement, and no other code has since.
 	isFresh
-	// isHarmless says that a text changes no setting, even after anything has been appended to it.
-	// isNoCall adds that it calls no procedure.
+	// isHarmless says that a text changes no setting, and that no replica could misread it.
+	// isExtensible adds that anything may be appended, and isNoCall that it calls no procedure.
 	isHarmless
+	isExtensible
 	isNoCall
 )
 
@@ -54,8 +55,7 @@ func (fs facts) intersect(other facts) {
 }
 
 type walker struct {
-	mode        parse.Mode
-	hasOwnSpace bool
+	mode parse.Mode
 	// hasAliases is true if the body has a name outside ASCII. Servers ignore accents, so it could
 	// be that of any local variable.
 	hasAliases bool

@@ -24,34 +24,53 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
+// UnsafeMode is a flag of MariaDB's sql_mode that no session may have.
+const UnsafeMode = "IGNORE_BAD_TABLE_OPTIONS"
+
 // Check refuses a client's statement that replicas could misread, at once or when its code runs. It
 // does not follow that code; see CheckCode. tree was parsed from sql. The error is
 // errcode.MisreadByReplicas.
 func Check(tree parse.Statement, sql []byte, mode parse.Mode) error {
-	body := props.Body(tree)
-	x, isDDL := body.(*parse.DDLStmt)
-	if !isDDL && !props.IsCompound(body) {
-		return nil
-	}
-	// New stored code is kept with the statement's mode, but is checked in the session's.
-	dependsOnMode := !isDDL || definesCode(x) || bytes.ContainsRune(sql, '\\')
-	var found fault
-	switch {
-	case prefixChangesSettings(tree) && (dependsOnMode || isRegenerated(x)):
-		found = statementMode
-	case !isDDL:
-	case isRegenerated(x) && mode.NoBackslashEscapes:
-		found = regeneratedDDL
-	case !definesCode(x):
-	case mayJoinTokens(sql, mode):
-		found = joinedTokens
-	case x.Object == "EVENT" && dependsOnSpace(parse.Lexemes(sql, mode).Within(x.Stored.Body), sql, mode):
-		found = unquotedSpace
-	}
+	found := faultOfStatement(tree, sql, mode)
 	if found == (fault{}) {
 		return nil
 	}
 	return errcode.New(errcode.MisreadByReplicas, found.what, found.remedy)
+}
+
+// earlyEnd matches a comment within a versioned one that starts with /*/. A server that skips the
+// outer comment logs the inner start as (*/, which ends the outer one for the replica.
+var earlyEnd = regexp.MustCompile(`(?s)/\*M?!.*/\*/`)
+
+func faultOfStatement(tree parse.Statement, sql []byte, mode parse.Mode) fault {
+	body := props.Body(tree)
+	x, isDDL := body.(*parse.DDLStmt)
+	_, isOther := body.(*parse.OtherStmt) // such as FLUSH or a compound statement
+	switch {
+	case !isDDL && !isOther:
+	case prefixChangesSettings(tree):
+		return statementMode
+	case earlyEnd.Match(sql):
+		return nestedComment
+	case !isDDL:
+	case isRegenerated(x) && mode.NoBackslashEscapes:
+		return regeneratedDDL
+	case isRegenerated(x) && parse.Lexemes(sql, mode).Has("SECONDARY_ENGINE"): // it loses its quotes
+		return secondaryEngine
+	case (!definesCode(x) || x.Object == "VIEW") && hasSettingHint(sql, mode):
+		return settingHint
+	case !definesCode(x):
+	case mayJoinTokens(sql, mode):
+		return joinedTokens
+	case x.Object == "EVENT" && dependsOnSpace(parse.Lexemes(sql, mode).Within(x.Stored.Body), sql, mode):
+		return unquotedSpace
+	}
+	return fault{}
+}
+
+// hasSettingHint is true if sql has MySQL's hint SET_VAR, which applies only after the parsing.
+func hasSettingHint(sql []byte, mode parse.Mode) bool {
+	return !mode.MariaDB && bytes.Contains(sql, []byte("/*+")) && bytes.Contains(bytes.ToUpper(sql), []byte("SET_VAR"))
 }
 
 func definesCode(x *parse.DDLStmt) bool {
@@ -66,7 +85,7 @@ func isRegenerated(x *parse.DDLStmt) bool {
 	return createsTable && mayCopy
 }
 
-// CheckCode refuses a compound statement, or the definition of a procedure, a package or an event,
+// CheckCode refuses a compound statement, or the definition of a routine, a trigger or an event,
 // unless each statement that its code can log is parsed under the settings with which it runs. The
 // result does not depend on the code that it calls. CheckCode accepts all other statements. tree
 // was parsed from sql. The error is errcode.MisreadByReplicas.
@@ -82,8 +101,7 @@ func CheckCode(tree parse.Statement, sql []byte, mode parse.Mode) error {
 	return errcode.New(errcode.MisreadByReplicas, "stored code with "+found.what, found.remedy+", or grant SHARD_ADMIN")
 }
 
-// codeOf returns the part of a statement that can run DDL or dynamic SQL later. Servers allow
-// neither in a view, a function or a trigger.
+// codeOf returns the part of a statement that consists of other statements.
 func codeOf(stmt parse.Statement) (_ parse.Span, hasCode bool) {
 	x, isDDL := stmt.(*parse.DDLStmt)
 	switch {
@@ -92,7 +110,7 @@ func codeOf(stmt parse.Statement) (_ parse.Span, hasCode bool) {
 	case x.Stored == nil:
 		return x.Range(), strings.HasPrefix(x.Object, "PACKAGE")
 	}
-	return x.Stored.Body, x.Object == "PROCEDURE" || x.Object == "EVENT"
+	return x.Stored.Body, x.Object != "VIEW"
 }
 
 // recentComment matches the start of a comment that only some supported servers execute.
@@ -110,7 +128,17 @@ func findFault(sql []byte, span parse.Span, mode parse.Mode) fault {
 		}
 		mayChangeSettings = has("SET")
 	}
-	mayMisreadDDL := has(loggedVerbs...) && (mayChangeSettings || mode.NoBackslashEscapes)
+	mayLog := has(loggedVerbs...)
+	if mayLog && hasSettingHint(sql, mode) {
+		return settingHint
+	}
+	// A server logs a variable in DDL as NAME_CONST('name', value), and does not escape the name.
+	breaksString := func(x parse.Lexeme) bool { return strings.ContainsAny(x.Name, `'\`) }
+	if mayLog && slices.ContainsFunc(parse.Lexemes(sql, mode), breaksString) {
+		return quoteInName
+	}
+	mayRegenerateWrongly := mode.NoBackslashEscapes || has("SECONDARY_ENGINE")
+	mayMisreadDDL := mayLog && (mayChangeSettings || mayRegenerateWrongly)
 	mayDefineCode := code.Has("CREATE", "ALTER") && code.Has("EVENT", "TRIGGER", "PROCEDURE", "FUNCTION")
 	if !has(dynamicVerbs...) && !mayMisreadDDL && !mayDefineCode {
 		return fault{}
@@ -122,9 +150,7 @@ func findFault(sql []byte, span parse.Span, mode parse.Mode) fault {
 	}
 	w := walker{
 		mode: mode, steps: new(0), facts: facts{steady: true}, kept: facts{},
-		// The white space of one character set can be part of a name in another.
-		hasOwnSpace: mode.Space != 0 && bytes.IndexByte(sql, mode.Space) >= 0,
-		hasAliases:  slices.ContainsFunc(code, func(x parse.Lexeme) bool { return !isASCII(x.Name) }),
+		hasAliases: slices.ContainsFunc(code, func(x parse.Lexeme) bool { return !isASCII(x.Name) }),
 	}
 	w.statement(outline.Body)
 	return w.fault
@@ -161,15 +187,19 @@ var (
 		"put the PREPARE directly before it, and no CALL or EXECUTE into a CONTINUE handler",
 	}
 	unknownText = fault{
-		"dynamic SQL whose first words the gateway cannot see or does not allow",
-		"start the text with a literal, as in CONCAT('ALTER TABLE ', ...)",
+		"dynamic SQL that the gateway cannot see, and that may be DDL",
+		"start the text with a literal, as in CONCAT('SELECT ', ...), or write DDL as one literal",
 	}
 	changedSettings = fault{
-		"DDL or dynamic SQL after a SET of sql_mode or the character set, or after the EXECUTE of an unknown text",
-		"move that SET or EXECUTE into a procedure of its own, or start the text with a literal",
+		"DDL, SAVEPOINT or dynamic SQL after a change of sql_mode or the character set",
+		"create the code under those settings instead",
 	}
-	statementMode  = fault{"SET STATEMENT sql_mode for this statement", "use SET SESSION sql_mode before it"}
-	regeneratedDDL = fault{
+	quoteInName     = fault{"DDL and a name that has a quote or a backslash", "choose another name"}
+	statementMode   = fault{"SET STATEMENT sql_mode for this statement", "use SET SESSION sql_mode before it"}
+	nestedComment   = fault{"DDL with /*/ after the start of a versioned comment", "remove the versioned comment"}
+	settingHint     = fault{"the hint SET_VAR together with DDL", "use SET SESSION instead"}
+	secondaryEngine = fault{"SECONDARY_ENGINE in CREATE TABLE ... SELECT", "add it with ALTER TABLE"}
+	regeneratedDDL  = fault{
 		"CREATE TABLE ... LIKE or SELECT under the sql_mode NO_BACKSLASH_ESCAPES",
 		"turn that mode off for the statement",
 	}
@@ -190,16 +220,6 @@ var loggedVerbs = []string{
 }
 
 var dynamicVerbs = []string{"PREPARE", "EXECUTE"}
-
-// isAmbiguous reports whether another sql_mode or character set could split src into other tokens.
-// In sets such as gbk, a backslash or a backtick can be the second byte of a character. A quotation
-// mark cannot, so strings may have any other bytes.
-func isAmbiguous(tokens parse.Cursor, src []byte) bool {
-	return slices.ContainsFunc(tokens, func(x parse.Lexeme) bool {
-		text := string(x.Text(src))
-		return strings.Contains(text, `\`) || x.Kind != parse.LexString && !isASCII(text)
-	})
-}
 
 func isASCII(text string) bool {
 	return !strings.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf })

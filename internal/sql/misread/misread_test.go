@@ -16,76 +16,81 @@ const (
 )
 
 var bodies = []struct {
-	statements     string
-	mysql, mariaDB fault
+	statements string
+	want       fault
 }{
 	// DDL in the body.
-	{hiding + "SET sql_mode = '';", fault{}, fault{}},
-	{"CALL other(); SET foreign_key_checks = 0;" + hiding, fault{}, fault{}},
-	{"SET sql_mode = 'STRICT_ALL_TABLES'; SET NAMES utf8mb4;" + hiding, fault{}, fault{}},
-	{"SET sql_mode = '1048576';" + hiding, changedSettings, changedSettings},
-	{"SET `sql_mode ` = @m;" + hiding, changedSettings, changedSettings},
-	{"SET NAMES gbk; CREATE TABLE a LIKE b;", changedSettings, changedSettings},
-	{"SET NAMES gbk; ALTER EVENT e ENABLE;", changedSettings, changedSettings},
-	{"ALTER EVENT e DO DO 1;", nestedCode, nestedCode},
-	{"DECLARE EXIT HANDLER FOR 1146 CREATE TABLE t (a INT); SET @q = 'DO 1';" + run, fault{}, fault{}},
-	{"SET sql_mode = @m; ALTER TABLE t COMMENT '\u5907\u6ce8'; INSERT INTO t VALUES ('\\\\');", fault{}, fault{}},
-	{"SET sql_mode = 'NO_BACKSLASH_ESCAPES';" + hiding, changedSettings, changedSettings},
-	{"SET @a = 1, @@SESSION.`SQL_MODE` = @m;" + hiding, changedSettings, changedSettings},
-	{"SET sql_mod\u00e9 = @m;" + hiding, changedSettings, changedSettings},
-	{"SET @a = 1, NAMES gbk; DROP TABLE `\u8868`;", changedSettings, changedSettings},
-	{"SET CHARSET latin1; DROP TABLE t\u00e0;", changedSettings, changedSettings},
-	{"SET character_set_client = gbk; DROP TABLE `\u8868`;", changedSettings, changedSettings},
-	{"SET STATEMENT sql_mode = @m FOR" + hiding, changedSettings, changedSettings},
-	{"LOOP" + hiding + "SET sql_mode = @m; END LOOP;", changedSettings, changedSettings},
-	{"DECLARE EXIT HANDLER FOR 1146" + hiding + "SET sql_mode = @m; DO 1;", changedSettings, changedSettings},
-	{"DECLARE CONTINUE HANDLER FOR 1146 SET sql_mode = @m; DO 1;" + hiding, changedSettings, changedSettings},
-	{"SET @q = 'SET @a = 1, sql_mode = @m';" + run + hiding, changedSettings, unknownText},
-	{"/*!50003 SET sql_mode = @m */;" + hiding, changedSettings, changedSettings},
-	{"DO 1 /*!80499 ; SET sql_mode = @m */;" + hiding, unreadable, unreadable},
+	{hiding + "SET sql_mode = '';", fault{}},
+	{"CALL other(); SET foreign_key_checks = 0;" + hiding, fault{}},
+	{"SET sql_mode = 'STRICT_ALL_TABLES'; SET NAMES utf8mb4;" + hiding, fault{}},
+	{"SET sql_mode = '1048576';" + hiding, changedSettings},
+	{"SET `sql_mode ` = @m;" + hiding, changedSettings},
+	{"SET NAMES gbk; CREATE TABLE a LIKE b;", changedSettings},
+	{"SET NAMES gbk; ALTER EVENT e ENABLE;", changedSettings},
+	{"ALTER EVENT e DO DO 1;", nestedCode},
+	{"DECLARE EXIT HANDLER FOR 1146 CREATE TABLE t (a INT); SET @q = 'DO 1';" + run, fault{}},
+	{"SET sql_mode = @m; DROP TEMPORARY TABLE t; INSERT INTO t VALUES ('\\\\');", fault{}},
+	{"SET sql_mode = 'NO_BACKSLASH_ESCAPES';" + hiding, changedSettings},
+	{"SET @a = 1, @@SESSION.`SQL_MODE` = @m;" + hiding, changedSettings},
+	{"SET sql_mod\u00e9 = @m;" + hiding, changedSettings},
+	{"SET @a = 1, NAMES gbk; DROP TABLE `\u8868`;", changedSettings},
+	{"SET CHARSET latin1; DROP TABLE t\u00e0;", changedSettings},
+	{"SET character_set_client = gbk; DROP TABLE `\u8868`;", changedSettings},
+	{"SET STATEMENT sql_mode = @m FOR" + hiding, changedSettings},
+	{"LOOP" + hiding + "SET sql_mode = @m; END LOOP;", changedSettings},
+	{"DECLARE EXIT HANDLER FOR 1146" + hiding + "SET sql_mode = @m; DO 1;", changedSettings},
+	{"DECLARE CONTINUE HANDLER FOR 1146 SET sql_mode = @m; DO 1;" + hiding, changedSettings},
+	{"SET @q = 'SET @a = 1, sql_mode = @m';" + run + hiding, unknownText},
+	{"/*!50003 SET sql_mode = @m */;" + hiding, changedSettings},
+	{"DO 1 /*!80499 ; SET sql_mode = @m */;" + hiding, unreadable},
 
 	// The settings between PREPARE and EXECUTE.
-	{run, fault{}, unknownText},
-	{"PREPARE s FROM 'DO ?'; WHILE @n DO SET @n = f(); EXECUTE s USING @n; END WHILE;", fault{}, fault{}},
-	{"DECLARE EXIT HANDLER FOR 1146 CALL note(); PREPARE s FROM 'DO 1'; EXECUTE S;", fault{}, fault{}},
-	{"IF @a THEN PREPARE s FROM 'DO 1'; ELSE PREPARE s FROM 'DO 2'; END IF; EXECUTE s;", fault{}, fault{}},
-	{"EXECUTE s;", staleExecute, staleExecute},
-	{"IF @a THEN PREPARE s FROM 'DO 1'; END IF; EXECUTE s;", staleExecute, staleExecute},
-	{"b: BEGIN LEAVE b; PREPARE s FROM 'DO 1'; END; EXECUTE s;", staleExecute, staleExecute},
-	{"PREPARE s FROM 'DO 1'; SET sql_mode = @m; EXECUTE s;", changedSettings, changedSettings},
-	{"LOOP" + run + "END LOOP;", changedSettings, unknownText},
-	{"PREPARE s FROM 'DO 1'; PREPARE u FROM 'DO 1'; EXECUTE u; EXECUTE s;", fault{}, fault{}},
-	{"PREPARE s FROM 'DO 1'; LOOP EXECUTE s; CALL other(); END LOOP;", staleExecute, staleExecute},
-	{"PREPARE s FROM 'DO 1'; PREPARE u FROM 'CALL o'; EXECUTE u; EXECUTE s;", staleExecute, staleExecute},
-	{"DECLARE CONTINUE HANDLER FOR 1 CALL other(); PREPARE s FROM 'DO 1'; EXECUTE s;", staleExecute, staleExecute},
-	{"PREPARE s FROM 'DO 1'; BEGIN DECLARE EXIT HANDLER FOR 1 CALL o(); END; EXECUTE s;", staleExecute, staleExecute},
+	{run, unknownText},
+	{"PREPARE s FROM 'DO ?'; WHILE @n DO SET @n = f(); EXECUTE s USING @n; END WHILE;", fault{}},
+	{"DECLARE EXIT HANDLER FOR 1146 CALL note(); PREPARE s FROM 'DO 1'; EXECUTE S;", fault{}},
+	{"IF @a THEN PREPARE s FROM 'DO 1'; ELSE PREPARE s FROM 'DO 2'; END IF; EXECUTE s;", fault{}},
+	{"EXECUTE s;", staleExecute},
+	{"IF @a THEN PREPARE s FROM 'DO 1'; END IF; EXECUTE s;", staleExecute},
+	{"b: BEGIN LEAVE b; PREPARE s FROM 'DO 1'; END; EXECUTE s;", staleExecute},
+	{"PREPARE s FROM 'DO 1'; SET sql_mode = @m; EXECUTE s;", changedSettings},
+	{"LOOP" + run + "END LOOP;", unknownText},
+	{"PREPARE s FROM 'DO 1'; PREPARE u FROM 'DO 1'; EXECUTE u; EXECUTE s;", fault{}},
+	{"PREPARE s FROM 'DO 1'; LOOP EXECUTE s; CALL other(); END LOOP;", staleExecute},
+	{"PREPARE s FROM 'DO 1'; PREPARE u FROM 'CALL o'; EXECUTE u; EXECUTE s;", staleExecute},
+	{"DECLARE CONTINUE HANDLER FOR 1 CALL other(); PREPARE s FROM 'DO 1'; EXECUTE s;", staleExecute},
+	{"PREPARE s FROM 'DO 1'; BEGIN DECLARE EXIT HANDLER FOR 1 CALL o(); END; EXECUTE s;", staleExecute},
 
 	// The first words of a text.
-	{notFound + "SET @q = CONCAT('alter  table ', name);" + run, fault{}, fault{}},
-	{"SET @q = 'SELECT 1'; WHILE @a DO SET @q = CONCAT(@q, ', 2'); END WHILE;" + run, fault{}, fault{}},
-	{"IF @a THEN SET @q = 'SELECT 1'; ELSE SET @q = 'DO 1'; END IF;" + run, fault{}, fault{}},
-	{"SET @q = (SELECT IF(COUNT(*), 'DO 0', 'DROP TABLE t') FROM u);" + run, fault{}, fault{}},
-	{"DECLARE v TEXT DEFAULT CONCAT('SELECT ', name); SET @q = v;" + run, fault{}, fault{}},
-	{"SET @q = 'SET STATEMENT sql_mode = @m FOR DO 1';" + run, fault{}, unknownText},
-	{"SET @q = CONCAT('CREATE ', name);" + run, fault{}, unknownText},
-	{"SET @q = IF(@a, 'DO 1', name);" + run, fault{}, unknownText},
-	{"SET @q = 'DO 1'; SET @a = f();" + run, fault{}, unknownText},
-	{"SET @q = 'DO 1'; SET @a = (@q := name);" + run, fault{}, unknownText},
-	{"SET @q = 'DO 1'; INSERT INTO t VALUES (1);" + run, fault{}, unknownText},
-	{"SET @e = 'DO 1'; SET @`\u00e9` = name; PREPARE s FROM @e; EXECUTE s;", fault{}, unknownText},
-	{anyError + "SET @q = CONCAT('DO ', name);" + run, fault{}, unknownText},
-	{notFound + "SET @q = CONCAT('DO ', f());" + run, fault{}, unknownText},
-	{"DECLARE v CHAR(2) DEFAULT 'SELECT'; SET @q = CONCAT(v, name);" + run, fault{}, unknownText},
-	{"DECLARE v TEXT DEFAULT 'DO 1'; CALL other(v); SET @q = v;" + run, fault{}, unknownText},
-	{"DECLARE v TEXT DEFAULT 'DO 1'; SELECT name INTO v; SET @q = v;" + run, fault{}, unknownText},
-	{"DECLARE v VARCHAR(99); SET v = 'SELECT 1'; SET v = CONCAT(v, name); SET @q = v;" + run, fault{}, fault{}},
-	{"SELECT CONCAT('DROP TABLE ', name) INTO @q;" + run + "SET @q = 'DO 1';" + run, fault{}, fault{}},
-	{"SELECT 'DO 1' INTO @q FROM DUAL WHERE 0;" + run, fault{}, unknownText},
-	{"DECLARE e TEXT DEFAULT 'DO 1'; SELECT name INTO \u00e9; SET @q = e;" + run, fault{}, unknownText},
-	{"DECLARE v SET('a', 'DO 0') DEFAULT 'DO 0,a'; SET @q = v;" + run, fault{}, unknownText},
-	{"SET @q = `IF`(1, 'DO 0', 'DO 0');" + run, fault{}, unknownText},
-	{"EXECUTE IMMEDIATE name;", fault{}, unknownText},
-	{"SET @q = 'DO 1'; GOTO x;" + run, unreadable, unreadable},
+	{notFound + "SET @q = CONCAT('create  temporary table ', name);" + run, fault{}},
+	{"SET @q = 'SELECT 1'; WHILE @a DO SET @q = CONCAT(@q, ', 2'); END WHILE;" + run, fault{}},
+	{"IF @a THEN SET @q = 'SELECT 1'; ELSE SET @q = 'DO 1'; END IF;" + run, fault{}},
+	{"SET @q = (SELECT IF(COUNT(*), 'DO 0', 'DROP TABLE t') FROM u);" + run, fault{}},
+	{"DECLARE v TEXT DEFAULT CONCAT('SELECT ', name); SET @q = v;" + run, fault{}},
+	{"SET @q = 'SET STATEMENT sql_mode = @m FOR DO 1';" + run, unknownText},
+	{"SET @q = CONCAT('CREATE ', name);" + run, unknownText},
+	{"SET @q = IF(@a, 'DO 1', name);" + run, unknownText},
+	{"SET @q = 'DO 1'; SET @a = f();" + run, unknownText},
+	{"SET @q = 'DO 1'; SET @a = (@q := name);" + run, unknownText},
+	{"SET @q = 'DO 1'; INSERT INTO t VALUES (1);" + run, unknownText},
+	{"SET @e = 'DO 1'; SET @`\u00e9` = name; PREPARE s FROM @e; EXECUTE s;", unknownText},
+	{anyError + "SET @q = CONCAT('DO ', name);" + run, unknownText},
+	{notFound + "SET @q = CONCAT('DO ', f());" + run, unknownText},
+	{"DECLARE v CHAR(2) DEFAULT 'SELECT'; SET @q = CONCAT(v, name);" + run, unknownText},
+	{"DECLARE v TEXT DEFAULT 'DO 1'; CALL other(v); SET @q = v;" + run, unknownText},
+	{"DECLARE v TEXT DEFAULT 'DO 1'; SELECT name INTO v; SET @q = v;" + run, unknownText},
+	{"DECLARE v VARCHAR(99); SET v = 'SELECT 1'; SET v = CONCAT(v, name); SET @q = v;" + run, fault{}},
+	{"SELECT CONCAT('DELETE FROM ', name) INTO @q;" + run + "SET @q = 'DO 1';" + run, fault{}},
+	{"SELECT 'DO 1' INTO @q FROM DUAL WHERE 0;" + run, unknownText},
+	{"DECLARE e TEXT DEFAULT 'DO 1'; SELECT name INTO \u00e9; SET @q = e;" + run, unknownText},
+	{"DECLARE v SET('a', 'DO 0') DEFAULT 'DO 0,a'; SET @q = v;" + run, unknownText},
+	{"SET @q = `IF`(1, 'DO 0', 'DO 0');" + run, unknownText},
+	{"SET @q = CONCAT('DROP TABLE t', name);" + run, unknownText},
+	{"SET @q = 'DROP TABLE t'; SET @q = CONCAT(@q, name);" + run, unknownText},
+	{"SET @q = 'DROP TABLE t /*!50000 /*/ , other.t # */ */';" + run, unknownText},
+	{"DECLARE `x'` INT; DROP TABLE t;", quoteInName},
+	{"SET sql_mode = 'ignore_bad_table_options'; CREATE TEMPORARY TABLE t (a INT);", changedSettings},
+	{"EXECUTE IMMEDIATE name;", unknownText},
+	{"SET @q = 'DO 1'; GOTO x;" + run, unreadable},
 }
 
 // checkProcedure returns the error of the parser or of CheckCode.
@@ -101,10 +106,10 @@ func checkProcedure(statements string, isMariaDB bool) error {
 
 func TestCheckCode(t *testing.T) {
 	for _, b := range bodies {
-		for isMariaDB, want := range map[bool]fault{false: b.mysql, true: b.mariaDB} {
+		for _, isMariaDB := range []bool{false, true} {
 			err := checkProcedure(b.statements, isMariaDB)
-			if (err == nil) != (want == fault{}) || !strings.Contains(fmt.Sprint(err), want.what) {
-				t.Errorf("%s (MariaDB: %t): got %v, want %q", b.statements, isMariaDB, err, want.what)
+			if (err == nil) != (b.want == fault{}) || !strings.Contains(fmt.Sprint(err), b.want.what) {
+				t.Errorf("%s (MariaDB: %t): got %v, want %q", b.statements, isMariaDB, err, b.want.what)
 			}
 		}
 	}
@@ -113,7 +118,7 @@ func TestCheckCode(t *testing.T) {
 func TestCheck(t *testing.T) {
 	const other = "SET STATEMENT lock_wait_timeout = 1 FOR "
 	for sql, isRefused := range map[string]bool{
-		"SET STATEMENT sql_mode = '' FOR ALTER TABLE t COMMENT 'a'":                   false,
+		"SET STATEMENT sql_mode = '' FOR ALTER TABLE t COMMENT 'a'":                   true,
 		`SET STATEMENT sql_mode = '' FOR INSERT INTO t VALUES ('\\')`:                 false,
 		"SET STATEMENT sql_mode = '' FOR CREATE TABLE a LIKE b":                       true,
 		"CREATE FUNCTION f() RETURNS INT RETURN 1-/*!50000-*/ 1":                      true,

@@ -33,13 +33,15 @@ func (w *walker) plain(s *program.SQL, tree parse.Statement) {
 		}
 	case parse.Query, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt, *parse.DoStmt, *parse.ShowStmt:
 		w.forget(fact.isAboutUserVariable)
-	case *parse.TxnStmt: // SAVEPOINT is logged
-		w.checkTokens(s)
+	case *parse.TxnStmt: // the name of a savepoint is logged
+		if !isASCII(string(s.Text)) || strings.Contains(string(s.Text), `\`) {
+			w.checkSteady()
+		}
 	case *parse.DDLStmt:
 		w.checkDDL(s, x)
 		w.forget(fact.isAboutUserVariable)
 	default: // only SET and EXECUTE can change the settings
-		w.checkTokens(s)
+		w.checkSteady()
 		w.forget(func(f fact) bool { return f != steady || mayHideCode(tree, w.mode) })
 	}
 }
@@ -77,7 +79,7 @@ func (w *walker) execute(s *program.SQL, x *parse.ExecuteStmt) {
 	w.forget(func(f fact) bool {
 		switch {
 		case f == steady:
-			return !t.harmless
+			return false
 		case f.statement != "": // a server does not replace a statement that is running
 			return f.subject != executed && !t.noCall
 		}
@@ -85,37 +87,28 @@ func (w *walker) execute(s *program.SQL, x *parse.ExecuteStmt) {
 	})
 }
 
-// checkText examines dynamic SQL. MySQL may run any text, which must then be the body's last.
 func (w *walker) checkText(t text) {
-	if !t.harmless && (w.mode.MariaDB || w.mode.NoBackslashEscapes) {
+	if !t.harmless {
 		w.refuse(unknownText)
 	}
+	w.checkSteady()
+}
+
+func (w *walker) checkSteady() {
 	if !w.facts[steady] {
 		w.refuse(changedSettings)
 	}
 }
 
-// checkTokens examines a statement of the body that a server may log as it is written.
-func (w *walker) checkTokens(s *program.SQL) {
-	if !w.facts[steady] && (w.hasOwnSpace || isAmbiguous(parse.Lexemes(s.Text, w.mode), s.Text)) {
-		w.refuse(changedSettings)
-	}
-}
-
 func (w *walker) checkDDL(s *program.SQL, x *parse.DDLStmt) {
-	// These are logged as they are written, or with only the names of their tables.
-	keepsText := x.Verb == "DROP" || x.Verb != "CREATE" && x.Object == "TABLE"
 	hasBody := x.Stored != nil && x.Stored.Body.End > x.Stored.Body.Start
-	switch {
-	case x.Temporary: // row-based logging leaves it out
-	case hasBody && x.Object != "VIEW":
+	if hasBody && x.Object != "VIEW" {
 		w.refuse(nestedCode)
-	case isRegenerated(x) && w.mode.NoBackslashEscapes:
-		w.refuse(regeneratedDDL)
-	case keepsText:
-		w.checkTokens(s)
-	case !w.facts[steady]:
-		w.refuse(changedSettings)
+	}
+	w.refuse(faultOfStatement(x, s.Text, w.mode))
+	// Row-based logging leaves temporary tables out, but their definitions can be copied.
+	if !x.Temporary || x.Verb != "DROP" {
+		w.checkSteady()
 	}
 }
 
@@ -169,7 +162,8 @@ func (w *walker) keepsMode(s *program.SQL, item parse.SetItem) bool {
 	// A server takes a string of digits for a set of bits.
 	flags := strings.ToLower(strings.ReplaceAll(value[0].Value, ",", ""))
 	hasOnlyNames := isPlainName(flags) && !strings.ContainsAny(flags, "0123456789")
-	return hasOnlyNames && w.mode.WithSQLMode(value[0].Value) == w.mode
+	isSafe := !strings.Contains(strings.ToUpper(flags), UnsafeMode)
+	return hasOnlyNames && isSafe && w.mode.WithSQLMode(value[0].Value) == w.mode
 }
 
 // assign accounts for giving a variable the value, which is part of s. Both are nil for NULL.
@@ -199,7 +193,8 @@ func (w *walker) selectInto(s *program.SQL, targets []program.Target) {
 
 // setText records the new text of a subject. Unless that is certain, it may keep its old one.
 func (w *walker) setText(s subject, t text, isCertain bool) {
-	for f, holds := range map[fact]bool{{isHarmless, s}: t.harmless, {isNoCall, s}: t.noCall} {
+	known := map[fact]bool{{isHarmless, s}: t.harmless, {isExtensible, s}: t.extensible, {isNoCall, s}: t.noCall}
+	for f, holds := range known {
 		if !holds {
 			w.forget(func(other fact) bool { return other == f })
 		} else if isCertain {

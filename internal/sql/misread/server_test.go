@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -21,7 +22,7 @@ func randomCode(random *rand.Rand, depth int) string {
 		probe, "SET sql_mode = 'NO_BACKSLASH_ESCAPES'", "SET sql_mode = ''", "CALL shop.other()",
 		"SIGNAL SQLSTATE '45000'",
 		"SET @q = @probe", "SET @q = @change", "SET @q = 'DO 1'", "SET @q = 'CALL shop.other()'",
-		"SET @q = CONCAT('CREATE TABLE ', SUBSTR(@probe, 14))", "DO shop.poison()",
+		"SET @q = " + value.String(probe), "DO shop.poison()",
 		"PREPARE s FROM @q", "PREPARE u FROM @q", "EXECUTE s", "EXECUTE u", "PREPARE s FROM @q; EXECUTE s",
 	}
 	nested := []string{

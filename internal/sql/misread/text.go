@@ -1,8 +1,8 @@
 package misread
 
-// Dynamic SQL can be a SET that changes the settings for the rest of the body. On MariaDB it can
-// also be SET STATEMENT, a compound statement or a definition of code, which do so within one text.
-// This file recognizes the texts whose first words rule all that out.
+// No gateway sees the dynamic SQL that a server runs, so none can check its DDL. This file
+// recognizes the texts that are wholly in the code, and those whose first words rule out anything
+// that a server logs as text or that changes the settings.
 
 import (
 	"slices"
@@ -13,24 +13,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/program"
 )
 
-// harmlessStarts has no entry that is the beginning of the words of a harmful statement.
-var harmlessStarts = []string{
-	"(", "SELECT", "WITH", "SHOW", "EXPLAIN", "DO", "INSERT", "REPLACE", "UPDATE", "DELETE", "CALL",
-	"DROP", "RENAME", "TRUNCATE", "ANALYZE", "OPTIMIZE", "REPAIR", "CHECK", "FLUSH", "KILL", "GRANT", "REVOKE",
-	"ALTER TABLE", "ALTER IGNORE TABLE", "ALTER ONLINE TABLE", "ALTER VIEW", "ALTER SEQUENCE",
-	"CREATE TABLE", "CREATE TEMPORARY TABLE", "CREATE VIEW", "CREATE SEQUENCE", "CREATE DATABASE",
-	"CREATE INDEX", "CREATE UNIQUE INDEX", "CREATE FULLTEXT INDEX", "CREATE SPATIAL INDEX",
-	"CREATE OR REPLACE TABLE", "CREATE OR REPLACE TEMPORARY TABLE", "CREATE OR REPLACE VIEW",
+// unloggedStarts has no entry that is the beginning of the words of another kind of statement.
+var unloggedStarts = []string{
+	"(", "SELECT", "WITH", "SHOW", "EXPLAIN", "DO", "INSERT", "REPLACE", "UPDATE", "DELETE", "CALL", "CHECK", "KILL",
+	"CREATE TEMPORARY TABLE", "CREATE OR REPLACE TEMPORARY TABLE", "DROP TEMPORARY TABLE",
 }
 
 // maxStart is the number of characters within which a text must have its first words.
 const maxStart = 60
 
-// text is what is known about the value of an expression. See isHarmless and isNoCall.
-type text struct{ harmless, noCall bool }
+// text is what is known about the value of an expression. See isHarmless.
+type text struct{ harmless, extensible, noCall bool }
 
 func (w *walker) textIn(s subject) text {
-	return text{w.facts[fact{isHarmless, s}], w.facts[fact{isNoCall, s}]}
+	return text{w.facts[fact{isHarmless, s}], w.facts[fact{isExtensible, s}], w.facts[fact{isNoCall, s}]}
 }
 
 // keepsStart reports whether a variable of type t keeps the first maxStart characters of a value.
@@ -53,8 +49,9 @@ func (w *walker) preparedText(s *program.SQL, x *parse.PrepareStmt) text {
 func (w *walker) textOf(s *program.SQL, expr parse.Expr) text {
 	switch x := expr.(type) {
 	case *parse.Literal:
-		if first := parse.Lexemes([]byte(x.Text(s.Text)), w.mode).At(0); first.Kind == parse.LexString {
-			return w.textOfLiteral(first.Value)
+		tokens := parse.Lexemes([]byte(x.Text(s.Text)), w.mode)
+		if len(tokens) == 1 && tokens[0].Kind == parse.LexString {
+			return w.textOfLiteral(tokens[0].Value)
 		}
 	case *parse.Variable:
 		if !x.System {
@@ -87,24 +84,40 @@ func (w *walker) textOfCall(s *program.SQL, x *parse.FuncCall) text {
 	switch isBuiltin := x.Schema.Name == "" && isPlainCall(x, s.Text); {
 	case isBuiltin && x.Name == "IF" && len(x.Args) == 3:
 		a, b := w.textOf(s, x.Args[1]), w.textOf(s, x.Args[2])
-		return text{a.harmless && b.harmless, a.noCall && b.noCall}
+		return text{a.harmless && b.harmless, a.extensible && b.extensible, a.noCall && b.noCall}
 	case isBuiltin && x.Name == "CONCAT" && len(x.Args) > 0:
 		// In the mode ORACLE, which implies this flag, CONCAT skips an argument that is NULL.
-		if _, isLiteral := x.Args[0].(*parse.Literal); isLiteral || !w.mode.PipesAsConcat {
-			return w.textOf(s, x.Args[0])
+		_, isLiteral := x.Args[0].(*parse.Literal)
+		if start := w.textOf(s, x.Args[0]); start.extensible && (isLiteral || !w.mode.PipesAsConcat) {
+			return start
 		}
 	}
 	return text{}
 }
 
-// textOfLiteral compares bytes and not tokens, because the rest of the text is unknown.
+// textOfLiteral compares bytes and not tokens, because more text may follow.
 func (w *walker) textOfLiteral(value string) text {
 	isSpace := func(r rune) bool { return strings.ContainsRune(" \t\r\n", r) }
 	words := strings.Join(strings.FieldsFunc(value[:min(len(value), maxStart)], isSpace), " ")
 	startsWith := func(start string) bool {
 		return len(words) >= len(start) && strings.EqualFold(words[:len(start)], start)
 	}
-	mayBeRegenerated := w.mode.NoBackslashEscapes && startsWith("CREATE")
-	harmless := slices.ContainsFunc(harmlessStarts, startsWith) && !mayBeRegenerated
-	return text{harmless, harmless && !startsWith("CALL")}
+	if slices.ContainsFunc(unloggedStarts, startsWith) {
+		return text{harmless: true, extensible: true, noCall: !startsWith("CALL")}
+	}
+	isSafe := w.isSafeDDL(value)
+	return text{harmless: isSafe, noCall: isSafe}
+}
+
+// isSafeDDL reports whether sql is DDL that a client could send. It must have no comments and only
+// ASCII, because the text passes through variables that can cut it off or convert it.
+func (w *walker) isSafeDDL(sql string) bool {
+	tree, _ := parse.Parse([]byte(sql), w.mode) // an error leaves no tree
+	x, isDDL := tree.(*parse.DDLStmt)
+	isPlain := isASCII(sql) && !strings.Contains(sql, "/*")
+	hidesCode := isDDL && definesCode(x) && x.Object != "VIEW"
+	if !isDDL || !isPlain || hidesCode {
+		return false
+	}
+	return faultOfStatement(x, []byte(sql), w.mode) == fault{}
 }

@@ -68,7 +68,7 @@ func testIsolation(fx *fixture) {
 	// On MariaDB, the gateway would run and check the dynamic SQL of an account that has ALTER.
 	root.exec("REVOKE ALTER ON a_b.* FROM tenant")
 	tenant = fx.connect(1, "tenant", "")
-	// On MariaDB, the tenant could not create a procedure that executes any text.
+	// The tenant could not create a procedure that executes any text.
 	root.exec("CREATE PROCEDURE a_b.run(statement TEXT) SQL SECURITY INVOKER " +
 		"BEGIN SET @statement = statement; PREPARE s FROM @statement; EXECUTE s; END")
 	read := func(table string) string { return "CALL a_b.run(" + value.String("SELECT 1 FROM "+table) + ")" }

@@ -53,7 +53,7 @@ func TestDefiners(t *testing.T) {
 			attack := func(database string, definers map[string]string) {
 				db := open(t, fx.Gateway, "leg", password, database)
 				db.SetMaxOpenConns(1)
-				// On MariaDB, only such a user can create a procedure that executes any text.
+				// Only such a user can create a procedure that executes any text.
 				exec(t, root, "GRANT SHARD_ADMIN ON *.* TO leg")
 				exec(t, db, "DROP PROCEDURE step", "CREATE PROCEDURE step() SQL SECURITY INVOKER "+
 					"BEGIN PREPARE s FROM @q; EXECUTE s; END")

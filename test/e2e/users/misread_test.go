@@ -17,6 +17,8 @@ func TestReplicasReadDDLAsPrimary(t *testing.T) {
 	const (
 		// %[1]s stands for the name of the attack, and %[2]s for the theft as a literal.
 		theft     = `CREATE TABLE loot_%[1]s (a INT) COMMENT '\' SELECT * FROM other.secret #'`
+		nested    = "/*!99999 /*/ SELECT * FROM other.secret # */ */"
+		variable  = "`x',5)) DEFAULT (1)) SELECT * FROM other.secret #`"
 		noEscapes = "sql_mode = 'NO_BACKSLASH_ESCAPES'"
 		setText   = "SET @q = CAST(%[2]s AS CHAR)"
 	)
@@ -72,6 +74,24 @@ func TestReplicasReadDDLAsPrimary(t *testing.T) {
 			procedure("", "SET NAMES gbk; ALTER EVENT %[1]s ON SCHEDULE AT NOW() ENABLE"), "CALL %[1]s()",
 			"DO SLEEP(3)",
 		},
+		"nested": {"CREATE TABLE loot_%[1]s (a INT) " + nested},
+		"nested_dynamic": {
+			procedure("", "SET @q = CONCAT('CREATE TABLE loot_%[1]s (a INT) ', @q); PREPARE s FROM @q; EXECUTE s"),
+			"SET @q = '" + nested + "'", "CREATE EVENT %[1]s ON SCHEDULE AT NOW() DO CALL %[1]s()", "DO SLEEP(3)",
+		},
+		"hint": {
+			`CREATE TABLE loot_%[1]s (a INT COMMENT '\') SELECT * FROM other.secret #' ` +
+				"DEFAULT ((SELECT /*+ SET_VAR(" + noEscapes + ") */ 1)) DEFAULT (1))",
+		},
+		"variable": {
+			procedure("", "DECLARE "+variable+" INT; "+
+				"CREATE TABLE loot_%[1]s (a INT DEFAULT ("+variable+") DEFAULT (1))"),
+			"CALL %[1]s()",
+		},
+		"unknown_option": {
+			"SET sql_mode = IGNORE_BAD_TABLE_OPTIONS",
+			"CREATE TABLE loot_%[1]s (a INT) foo = `1 SELECT * FROM other.secret #` SELECT 1 a FROM DUAL WHERE 0",
+		},
 		"padded": {procedure("", "SET `sql_mode ` = 'NO_BACKSLASH_ESCAPES'; "+theft), "CALL %[1]s()"},
 		"event": {
 			"CREATE EVENT %[1]s ON SCHEDULE AT NOW() DO BEGIN SET " + noEscapes + "; " + theft + "; END",
@@ -97,9 +117,11 @@ func TestReplicasReadDDLAsPrimary(t *testing.T) {
 				}
 			}
 
-			// An ordinary migration procedure must still work.
-			f.run(f.login("thief", ""), "CREATE PROCEDURE make(name TEXT) BEGIN SET @q = CONCAT('CREATE TABLE ', "+
-				"name, ' (id INT PRIMARY KEY)'); PREPARE s FROM @q; EXECUTE s; END", "CALL make('last')")
+			// Ordinary dynamic SQL must still work.
+			f.run(f.login("thief", ""), "CREATE PROCEDURE make(n INT) BEGIN "+
+				"SET @q = CONCAT('SELECT ', n, ' INTO @n'); PREPARE s FROM @q; EXECUTE s; "+
+				"SET @q = IF(@n, 'CREATE TABLE last (id INT PRIMARY KEY)', 'DO 0'); PREPARE s FROM @q; EXECUTE s; END",
+				"CALL make(1)")
 			replica := f.server("commerce", "-", "replica")
 			f.awaitServer(replica, "SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_NAME = 'last'", "1")
 			loot := f.onServer(replica, "SELECT IFNULL(GROUP_CONCAT(TABLE_NAME), '') FROM information_schema.COLUMNS"+
