@@ -171,7 +171,7 @@ func (b *fixture) visibleTextHasNoSecret(t *testing.T) {
 		{"", "SET @s = CONCAT('ALTER TABLE near.migrated COMMENT ', QUOTE(n)); " + dynamic},
 	} {
 		name := fmt.Sprint("bank.shows", i)
-		expectAll(t, keeper, "CREATE PROCEDURE "+name+"(n int) BEGIN DECLARE p bigint; "+
+		b.defineAsTrusted(t, keeper, "keeper", "CREATE PROCEDURE "+name+"(n int) BEGIN DECLARE p bigint; "+
 			"SELECT MAX(pin) INTO p FROM vault; "+test.body+"; END")
 		call := "CALL " + name + "(1)"
 		expectNoSecret(t, c, "BEGIN", call, "SELECT message()", "ROLLBACK")

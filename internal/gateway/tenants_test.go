@@ -365,8 +365,9 @@ func (b *fixture) codeKeepsReplicasEqual(t *testing.T) {
 	b.addDatabase(t, "migrated", "shop", 0x90, `{}`)
 	b.newUser(t, "installer", "CREATE, ALTER, SELECT, CREATE ROUTINE, EXECUTE ON migrated.*")
 	c = b.login(t, "installer", "migrated")
+	b.defineAsTrusted(t, c, "installer",
+		"CREATE PROCEDURE add_column(spec TEXT) EXECUTE IMMEDIATE CONCAT('ALTER TABLE log ADD ', spec)")
 	runOrRefuse(t, c, `CREATE TABLE log (id INT PRIMARY KEY)
-		CREATE PROCEDURE add_column(spec TEXT) EXECUTE IMMEDIATE CONCAT('ALTER TABLE log ADD ', spec)
 		CALL add_column('u CHAR(36) DEFAULT UUID()') => PLR1022
 		SET @step = '`+unsafe+`'
 		BEGIN NOT ATOMIC PREPARE s FROM @step; EXECUTE s; END => PLR1022

@@ -187,7 +187,7 @@ var (
 		"put the PREPARE directly before it, and no CALL or EXECUTE into a CONTINUE handler",
 	}
 	unknownText = fault{
-		"dynamic SQL that the gateway cannot see, and that may be DDL",
+		"dynamic SQL that may be unknown DDL",
 		"start the text with a literal, as in CONCAT('SELECT ', ...), or write DDL as one literal",
 	}
 	changedSettings = fault{
