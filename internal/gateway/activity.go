@@ -100,7 +100,7 @@ func (s activityService) ExplainRoutes(
 	query := req.Msg.GetRequest().GetQuery()
 	text := query.GetSql()
 	database := query.GetKeyspace()
-	mode := parse.Mode{MariaDB: s.g.shared.MariaDB, Version: rewrite.VersionNumber(s.g.shared.Version)}
+	mode := parse.Mode{MariaDB: s.g.shared.MariaDB, Version: rewrite.VersionNumber(s.g.shared.ServerVersion)}
 	if id, err := insight.ParseDigest(query.GetDigest()); err == nil {
 		sample, known := s.g.digests.Sample(id, database)
 		if !known {

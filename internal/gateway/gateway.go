@@ -398,10 +398,10 @@ func (g *gateway) primaryPool(addr string) *pool.Pool {
 // one at a time.
 const managedVersionTimeout = 3 * time.Second
 
-// initShared waits until the server version is known, unless one is configured, and creates the
-// state that sessions share.
+// initShared waits until the server version is known, and creates the state that sessions share. A
+// configured version stands in for it only if the cluster has no server yet.
 func (g *gateway) initShared(ctx context.Context) error {
-	version, flavor := g.cfg.Version, ""
+	var serverVersion, flavor string
 	timeout := time.NewTimer(managedVersionTimeout)
 	defer timeout.Stop()
 	for timedOut := false; ; {
@@ -409,13 +409,11 @@ func (g *gateway) initShared(ctx context.Context) error {
 		changed := g.targets.Changed()
 		snap := g.targets.Current()
 		if snap.ServerVersion != "" && (snap.Managed || timedOut) {
-			flavor = snap.Flavor
-			if version == "" {
-				version = announcedVersion(snap.ServerVersion, snap.Flavor)
-			}
+			serverVersion, flavor = announcedVersion(snap.ServerVersion, snap.Flavor), snap.Flavor
 			break
 		}
-		if version != "" {
+		if timedOut && g.cfg.Version != "" {
+			serverVersion = g.cfg.Version
 			break
 		}
 		select {
@@ -430,7 +428,8 @@ func (g *gateway) initShared(ctx context.Context) error {
 	if g.accounts.Await(ctx, g.topo) != nil {
 		return nil // ctx is done
 	}
-	mariaDB := flavor == "mariadb" || flavor == "" && strings.Contains(version, "MariaDB")
+	mariaDB := flavor == "mariadb" || flavor == "" && strings.Contains(serverVersion, "MariaDB")
+	version := cmp.Or(g.cfg.Version, serverVersion)
 	server, err := g.serverConfig(version, mariaDB)
 	if err != nil {
 		return err
@@ -484,7 +483,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 		Sealer: g.creds.Sealer(),
 		DDL: &ddljournal.Runner{Topo: g.topo, Owner: "gateway " + g.id, Sealer: g.creds.Sealer(),
 			Log: g.log},
-		Cell: g.cfg.Cell, MariaDB: mariaDB, Version: version, Log: g.log,
+		Cell: g.cfg.Cell, MariaDB: mariaDB, Version: version, ServerVersion: serverVersion, Log: g.log,
 	}
 	g.shared.Fence.Local = &bus.LocalGateway{ID: g.id, Confirm: g.shared.Backend.Fence.Confirm}
 	return nil

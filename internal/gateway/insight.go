@@ -209,7 +209,7 @@ func (s insightService) Explain(
 	query, res := req.Msg.GetQuery(), new(gatewayv1.ExplainResponse)
 	id, err := insight.ParseDigest(query.GetDigest())
 	if err != nil {
-		mode := parse.Mode{MariaDB: s.g.shared.MariaDB, Version: rewrite.VersionNumber(s.g.shared.Version)}
+		mode := parse.Mode{MariaDB: s.g.shared.MariaDB, Version: rewrite.VersionNumber(s.g.shared.ServerVersion)}
 		s.g.loadSchemasOf(ctx, query.GetSql(), query.GetKeyspace(), mode)
 		res.Plan, err = s.g.explain(query.GetSql(), query.GetKeyspace(), mode)
 	} else if sample, known := s.g.digests.Sample(id, query.GetKeyspace()); known && sample.Type == plan.Local {

@@ -62,7 +62,8 @@ func (g *gateway) newRehearsalShared(targets *discovery.Watcher, shadow *rewrite
 		},
 		Targets: targets, Plans: plancache.New(), Scopes: real.Scopes, Variables: real.Variables,
 		Clients: clients.New(), Accounts: real.Accounts, Code: real.Code, Limits: real.Limits,
-		MariaDB: real.MariaDB, Version: real.Version, FingerprintSeed: real.FingerprintSeed, Log: g.log,
+		MariaDB: real.MariaDB, Version: real.Version, ServerVersion: real.ServerVersion,
+		FingerprintSeed: real.FingerprintSeed, Log: g.log,
 	}
 	// The other side borrows the catalog that the serving side loads.
 	if targets == g.targets {

@@ -28,7 +28,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
-	"github.com/pelorusdb/pelorus/internal/sql/misread"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -146,7 +145,7 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 	if sqlddl.Of(q.Tree) != nil && props.UsesXA(q.SQL, r.back.Mode) {
 		return Outcome{}, backend.RefuseXA()
 	}
-	if err := cmp.Or(r.checkSetPassword(q), misread.Check(q.Tree, q.SQL, r.back.Mode)); err != nil {
+	if err := cmp.Or(r.checkSetPassword(q), r.checkLogged(q)); err != nil {
 		return Outcome{}, err
 	}
 	// The checks below are for what a server runs. Gateways check each statement of an inert event.
@@ -160,7 +159,7 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 	if err := r.checkNewCode(q); err != nil {
 		return Outcome{}, err
 	}
-	if err := r.checkLoggedText(q); err != nil {
+	if err := r.checkLoggedCode(q); err != nil {
 		return Outcome{}, err
 	}
 	if err := r.register(q); err != nil && r.needsRecord(q) {

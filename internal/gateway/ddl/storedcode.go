@@ -13,7 +13,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
-	"github.com/pelorusdb/pelorus/internal/sql/misread"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -63,15 +62,6 @@ func (r *Runner) checkNewCode(q Statement) error {
 		return r.checkAlterEvent(x, account, database)
 	}
 	return r.checkInvoker(x, code, database)
-}
-
-// checkLoggedText refuses code with which a user could make the replicas run DDL that no server has
-// checked against its grants. It accepts statements that have no code.
-func (r *Runner) checkLoggedText(q Statement) error {
-	if global := r.meta.Grants().Global(); global.Has(grant.ShardAdmin) || global.Has(grant.GlobalLevel) {
-		return nil
-	}
-	return misread.CheckCode(q.Tree, q.SQL, r.back.Mode)
 }
 
 // checkSetPassword refuses to define code with which a server account could open itself to logins.

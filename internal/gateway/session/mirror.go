@@ -60,7 +60,7 @@ func (sh *Shared) NewSample(sql []byte, database string, account grant.Name) *Sa
 }
 
 func (sh *Shared) defaultMode() parse.Mode {
-	return parse.Mode{MariaDB: sh.MariaDB, Version: rewrite.VersionNumber(sh.Version), Seed: sh.FingerprintSeed}
+	return parse.Mode{MariaDB: sh.MariaDB, Version: rewrite.VersionNumber(sh.ServerVersion), Seed: sh.FingerprintSeed}
 }
 
 // offerSample shows a statement that has ended to the taps. The client has its response already.

@@ -110,7 +110,9 @@ type Shared struct {
 	Cell    string
 	MariaDB bool   // announced flavor
 	Version string // announced version, such as 9.7.4-pelorus
-	Log     *slog.Logger
+	// ServerVersion is the same unless another version is configured. It decides how SQL is read.
+	ServerVersion string
+	Log           *slog.Logger
 
 	// Fence is for statements that change a vschema.
 	Fence gatewayfence.Fence

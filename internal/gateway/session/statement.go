@@ -519,7 +519,10 @@ func (s *Session) parseSource(st *statement) error {
 		}
 		return nil
 	}
-	resolved, err := s.ddl.ResolveDefiner(st.forDDL())
+	resolved, err := s.ddl.PrepareForLog(st.forDDL())
+	if resolved == nil && err == nil {
+		resolved, err = s.ddl.ResolveDefiner(st.forDDL())
+	}
 	if err != nil {
 		return err
 	}

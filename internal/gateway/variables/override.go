@@ -114,6 +114,17 @@ func (v *Variables) OverrideTimeout(name string, timeout time.Duration) error {
 	return v.restore(next)
 }
 
+// OverrideWithUTF8 is Override for character_set_client. It does not change the character set of
+// literals or results, so a statement in ASCII keeps its meaning.
+func (v *Variables) OverrideWithUTF8() error {
+	const name = "character_set_client"
+	o := v.beginOverride()
+	o.names = append(o.names, name)
+	next := v.system
+	next.Set(name, "'utf8mb4'")
+	return v.restore(next)
+}
+
 func refuseOverride(what string) error {
 	return errcode.New(errcode.Unsupported, "setting "+what+" for one statement on sharded tables",
 		"use SET SESSION before the statement")

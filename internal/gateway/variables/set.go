@@ -248,7 +248,7 @@ func (v *Variables) checkResultsCharset(value string) error {
 		value = rewrite.Unquote(value, v.back.Mode) // an evaluated value may be a hex literal
 	}
 	switch name := strings.ToLower(strings.Trim(value, "`\"")); name {
-	case "null", "big5", "cp932", "gb18030", "gbk", "sjis", "swe7": // valid only for results
+	case "null", "armscii8", "big5", "cp932", "gb18030", "gbk", "sjis", "swe7": // valid only for results
 		return nil
 	case "ucs2", "utf16", "utf16le", "utf32":
 		return errcode.New(errcode.BadVariableValue, "character_set_results",

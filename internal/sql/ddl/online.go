@@ -305,9 +305,7 @@ func (a *Alter) Clauses(table string, constraints map[string]string) string {
 		}
 		tokens := a.src.Tokens.Within(clause.Range())
 		for i, t := range tokens {
-			if i > 0 && tokens[i-1].End < t.Start {
-				b.WriteByte(' ')
-			}
+			b.WriteString(tokens.SpaceBefore(i))
 			if to, ok := replacements[t.Start]; ok {
 				b.WriteString(to)
 			} else {

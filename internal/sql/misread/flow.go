@@ -55,7 +55,8 @@ func (fs facts) intersect(other facts) {
 }
 
 type walker struct {
-	mode parse.Mode
+	mode   parse.Mode
+	isUTF8 bool
 	// hasAliases is true if the body has a name outside ASCII. Servers ignore accents, so it could
 	// be that of any local variable.
 	hasAliases bool

@@ -13,6 +13,7 @@ package misread
 
 import (
 	"bytes"
+	"cmp"
 	"regexp"
 	"slices"
 	"strings"
@@ -27,25 +28,57 @@ import (
 // UnsafeMode is a flag of MariaDB's sql_mode that no session may have.
 const UnsafeMode = "IGNORE_BAD_TABLE_OPTIONS"
 
-// Check refuses a client's statement that replicas could misread, at once or when its code runs. It
-// does not follow that code; see CheckCode. tree was parsed from sql. The error is
+// Client has the settings under which a statement was sent.
+type Client struct {
+	Mode parse.Mode
+	// IsUTF8 is true if character_set_client is utf8mb3 or utf8mb4.
+	IsUTF8 bool
+}
+
+// Resolve returns a statement that servers log without its versioned comments, or nil if sql can
+// stay. A replica of another version would run other parts of the text, and servers mangle such
+// comments when they log or store it. tree was parsed from sql. The error is
 // errcode.MisreadByReplicas.
-func Check(tree parse.Statement, sql []byte, mode parse.Mode) error {
-	found := faultOfStatement(tree, sql, mode)
-	if found == (fault{}) {
-		return nil
+func Resolve(tree parse.Statement, sql []byte, mode parse.Mode) ([]byte, error) {
+	var placement []parse.Span
+	switch x := props.Body(tree).(type) {
+	case *parse.DDLStmt:
+		placement = x.PlacementSpans
+	case *parse.OtherStmt: // such as FLUSH or a compound statement
+	default:
+		return nil, nil
 	}
-	return errcode.New(errcode.MisreadByReplicas, found.what, found.remedy)
+	resolved, ok := parse.ResolveVersions(sql, mode, placement)
+	if !ok {
+		return nil, joinedTokens.err()
+	}
+	return resolved, nil
+}
+
+// NeedsUTF8 reports whether a statement should be sent as UTF-8, whatever the client's character
+// set. That is so if servers log it in UTF-8, and if the choice cannot change its meaning.
+func NeedsUTF8(tree parse.Statement, sql []byte) bool {
+	x, isDDL := props.Body(tree).(*parse.DDLStmt)
+	// The value of a parameter is in the client's character set too.
+	return isDDL && isRegenerated(x) && isASCII(string(sql)) && !bytes.ContainsRune(sql, '?')
+}
+
+// Check refuses a client's statement that replicas could misread, at once or when its code runs. It
+// does not follow that code; see CheckCode. tree was parsed from sql, which must have passed
+// through Resolve. The error is errcode.MisreadByReplicas.
+func Check(tree parse.Statement, sql []byte, client Client) error {
+	return faultOfStatement(tree, sql, client).err()
 }
 
 // earlyEnd matches a comment within a versioned one that starts with /*/. A server that skips the
-// outer comment logs the inner start as (*/, which ends the outer one for the replica.
+// outer comment logs the inner start as (*/, which ends the outer one for the replica. Resolve
+// leaves only the comments that have a SHARD BY or a similar clause.
 var earlyEnd = regexp.MustCompile(`(?s)/\*M?!.*/\*/`)
 
-func faultOfStatement(tree parse.Statement, sql []byte, mode parse.Mode) fault {
-	body := props.Body(tree)
+func faultOfStatement(tree parse.Statement, sql []byte, client Client) fault {
+	body, mode := props.Body(tree), client.Mode
 	x, isDDL := body.(*parse.DDLStmt)
-	_, isOther := body.(*parse.OtherStmt) // such as FLUSH or a compound statement
+	_, isOther := body.(*parse.OtherStmt)
 	switch {
 	case !isDDL && !isOther:
 	case prefixChangesSettings(tree):
@@ -53,19 +86,47 @@ func faultOfStatement(tree parse.Statement, sql []byte, mode parse.Mode) fault {
 	case earlyEnd.Match(sql):
 		return nestedComment
 	case !isDDL:
+	// MariaDB copies what looks like a comment into its logged DROP, even from inside a plain comment.
+	case x.Verb == "DROP" && hasExecutableMark(sql):
+		return copiedComment
 	case isRegenerated(x) && mode.NoBackslashEscapes:
 		return regeneratedDDL
+	case isRegenerated(x) && !client.IsUTF8:
+		return regeneratedCharset
 	case isRegenerated(x) && parse.Lexemes(sql, mode).Has("SECONDARY_ENGINE"): // it loses its quotes
 		return secondaryEngine
+	case !client.IsUTF8 && !mode.MariaDB && !isASCII(regeneratedNames(x)):
+		return regeneratedName
 	case (!definesCode(x) || x.Object == "VIEW") && hasSettingHint(sql, mode):
 		return settingHint
-	case !definesCode(x):
-	case mayJoinTokens(sql, mode):
-		return joinedTokens
-	case x.Object == "EVENT" && dependsOnSpace(parse.Lexemes(sql, mode).Within(x.Stored.Body), sql, mode):
+	case definesCode(x) && x.Object == "EVENT" &&
+		dependsOnSpace(parse.Lexemes(sql, mode).Within(x.Stored.Body), sql, mode):
 		return unquotedSpace
 	}
 	return fault{}
+}
+
+// hasExecutableMark compares bytes, so it also finds the start of an executable comment in a string,
+// a name or another comment.
+func hasExecutableMark(sql []byte) bool {
+	return bytes.Contains(sql, []byte("/*!")) || bytes.Contains(sql, []byte("/*M!"))
+}
+
+// regeneratedNames concatenates the names in x that MySQL logs in UTF-8, whatever the character set
+// of the remaining text.
+func regeneratedNames(x *parse.DDLStmt) (names string) {
+	if !slices.Contains([]string{"VIEW", "PROCEDURE", "FUNCTION"}, x.Object) {
+		return ""
+	}
+	for _, name := range append([]parse.TableName{x.Name}, x.Tables...) {
+		names += name.Schema.Name + name.Name.Name
+	}
+	if x.Stored != nil {
+		for _, column := range x.Stored.Columns {
+			names += column.Name
+		}
+	}
+	return names
 }
 
 // hasSettingHint is true if sql has MySQL's hint SET_VAR, which applies only after the parsing.
@@ -86,19 +147,21 @@ func isRegenerated(x *parse.DDLStmt) bool {
 }
 
 // CheckCode refuses a compound statement, or the definition of a routine, a trigger or an event,
-// unless each statement that its code can log is parsed under the settings with which it runs. The
+// unless each statement that its code can log meets two independent conditions. It must have the
+// same tokens under all settings, and it must run under the settings with which it was parsed. The
 // result does not depend on the code that it calls. CheckCode accepts all other statements. tree
-// was parsed from sql. The error is errcode.MisreadByReplicas.
-func CheckCode(tree parse.Statement, sql []byte, mode parse.Mode) error {
+// was parsed from sql, which must have passed through Resolve. The error is
+// errcode.MisreadByReplicas.
+func CheckCode(tree parse.Statement, sql []byte, client Client) error {
 	span, hasCode := codeOf(props.Body(tree))
 	if !hasCode {
 		return nil
 	}
-	found := findFault(sql, span, mode)
+	found := cmp.Or(faultOfFlow(sql, span, client), faultOfSpelling(sql, span, client))
 	if found == (fault{}) {
 		return nil
 	}
-	return errcode.New(errcode.MisreadByReplicas, "stored code with "+found.what, found.remedy+", or grant SHARD_ADMIN")
+	return fault{"stored code with " + found.what, found.remedy + ", or grant SHARD_ADMIN"}.err()
 }
 
 // codeOf returns the part of a statement that consists of other statements.
@@ -113,22 +176,14 @@ func codeOf(stmt parse.Statement) (_ parse.Span, hasCode bool) {
 	return x.Stored.Body, x.Object != "VIEW"
 }
 
-// recentComment matches the start of a comment that only some supported servers execute.
-var recentComment = regexp.MustCompile(`/\*M?!(?:507|50[89]|5[1-9]\d|[6-9]\d\d|\d{4})\d\d`)
-
-// findFault examines the code in a span of sql. It returns the zero fault if there is none.
-func findFault(sql []byte, span parse.Span, mode parse.Mode) fault {
-	code := parse.Lexemes(sql, mode).Within(span)
-	has, mayChangeSettings := code.Has, mayNameSetting(code)
-	dependsOnVersion := recentComment.Match(sql)
-	if dependsOnVersion { // the server's tokens may be others, so any bytes count
-		upper := string(bytes.ToUpper(sql))
-		has = func(words ...string) bool {
-			return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(upper, word) })
-		}
-		mayChangeSettings = has("SET")
+// faultOfFlow follows the code in a span of sql. It returns the zero fault if there is none.
+func faultOfFlow(sql []byte, span parse.Span, client Client) fault {
+	mode := client.Mode
+	if slices.ContainsFunc(parse.Comments(sql, mode), func(c parse.Comment) bool { return c.IsExecutable }) {
+		return unreadable
 	}
-	mayLog := has(loggedVerbs...)
+	code := parse.Lexemes(sql, mode).Within(span)
+	mayLog := code.Has(loggedVerbs...)
 	if mayLog && hasSettingHint(sql, mode) {
 		return settingHint
 	}
@@ -137,19 +192,18 @@ func findFault(sql []byte, span parse.Span, mode parse.Mode) fault {
 	if mayLog && slices.ContainsFunc(parse.Lexemes(sql, mode), breaksString) {
 		return quoteInName
 	}
-	mayRegenerateWrongly := mode.NoBackslashEscapes || has("SECONDARY_ENGINE")
-	mayMisreadDDL := mayLog && (mayChangeSettings || mayRegenerateWrongly)
+	mayRegenerateWrongly := mode.NoBackslashEscapes || code.Has("SECONDARY_ENGINE")
+	mayMisreadDDL := mayLog && (mayNameSetting(code) || mayRegenerateWrongly)
 	mayDefineCode := code.Has("CREATE", "ALTER") && code.Has("EVENT", "TRIGGER", "PROCEDURE", "FUNCTION")
-	if !has(dynamicVerbs...) && !mayMisreadDDL && !mayDefineCode {
+	if !code.Has(dynamicVerbs...) && !mayMisreadDDL && !mayDefineCode {
 		return fault{}
 	}
-	// The span can start or end inside an executable comment, so the text is rebuilt from tokens.
-	outline, err := program.OutlineOf([]byte(code.Text(sql)), mode)
-	if err != nil || dependsOnVersion {
+	outline, err := program.OutlineOf(sql[span.Start:span.End], mode)
+	if err != nil {
 		return unreadable
 	}
 	w := walker{
-		mode: mode, steps: new(0), facts: facts{steady: true}, kept: facts{},
+		mode: mode, isUTF8: client.IsUTF8, steps: new(0), facts: facts{steady: true}, kept: facts{},
 		hasAliases: slices.ContainsFunc(code, func(x parse.Lexeme) bool { return !isASCII(x.Name) }),
 	}
 	w.statement(outline.Body)
@@ -176,10 +230,18 @@ func mayNameSetting(code parse.Cursor) bool {
 // fault is a reason to refuse a statement, in the parts of its message.
 type fault struct{ what, remedy string }
 
+// err returns nil for the zero fault.
+func (f fault) err() error {
+	if f == (fault{}) {
+		return nil
+	}
+	return errcode.New(errcode.MisreadByReplicas, f.what, f.remedy)
+}
+
 var (
 	unreadable = fault{
 		"dynamic SQL or DDL that the gateway cannot follow",
-		"move those statements into a simpler procedure without versioned comments",
+		"move those statements into a simpler procedure",
 	}
 	nestedCode   = fault{"the definition of other code", "send that as a statement of its own"}
 	staleExecute = fault{
@@ -203,10 +265,22 @@ var (
 		"CREATE TABLE ... LIKE or SELECT under the sql_mode NO_BACKSLASH_ESCAPES",
 		"turn that mode off for the statement",
 	}
-	joinedTokens = fault{
-		"a definition in which the marks of a versioned comment are all that separates two tokens",
-		"put spaces around the comment",
+	regeneratedCharset = fault{
+		"CREATE TABLE ... LIKE or SELECT in another character set than UTF-8", "run SET NAMES utf8mb4 first",
 	}
+	regeneratedName = fault{
+		"a name of a view or a routine that is neither ASCII nor UTF-8", "run SET NAMES utf8mb4 first",
+	}
+	joinedTokens  = fault{"DDL that has other tokens without its versioned comments", "remove their marks"}
+	copiedComment = fault{"DROP with /*! in a comment or a name", "remove those characters"}
+	unplainDDL    = fault{
+		"DDL that has a backslash, or a name with other characters than ASCII letters, digits and _$-.%",
+		"send that DDL as a statement of its own",
+	}
+	variableInDDL = fault{
+		"DDL that may use a variable outside its query", "use a literal, or send that DDL as a statement of its own",
+	}
+	defaultRole   = fault{"SET DEFAULT ROLE", "send it as a statement of its own"}
 	unquotedSpace = fault{
 		"an event with an unquoted byte that is white space in some character sets",
 		"put backticks around names outside ASCII",

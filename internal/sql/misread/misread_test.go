@@ -5,12 +5,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 const (
 	run      = " PREPARE s FROM @q; EXECUTE s; "
 	hiding   = ` ALTER TABLE t COMMENT 'a\', RENAME TO other.t -- '; `
+	alter    = " ALTER TABLE t COMMENT 'caf\u00e9'; "
 	notFound = " DECLARE CONTINUE HANDLER FOR NOT FOUND SET @done = 1; "
 	anyError = " DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; "
 )
@@ -20,9 +22,11 @@ var bodies = []struct {
 	want       fault
 }{
 	// DDL in the body.
-	{hiding + "SET sql_mode = '';", fault{}},
-	{"CALL other(); SET foreign_key_checks = 0;" + hiding, fault{}},
-	{"SET sql_mode = 'STRICT_ALL_TABLES'; SET NAMES utf8mb4;" + hiding, fault{}},
+	{alter + "SET sql_mode = '';", fault{}},
+	{"CALL other(); SET foreign_key_checks = 0;" + alter, fault{}},
+	{"SET sql_mode = 'STRICT_ALL_TABLES'; SET NAMES utf8mb4;" + alter, fault{}},
+	{"SET sql_mode = 'ALL';" + alter, changedSettings},
+	{"DO 1--/**/1; SET sql_mode = @m;" + alter + "DO '\n; END #';", changedSettings},
 	{"SET sql_mode = '1048576';" + hiding, changedSettings},
 	{"SET `sql_mode ` = @m;" + hiding, changedSettings},
 	{"SET NAMES gbk; CREATE TABLE a LIKE b;", changedSettings},
@@ -42,7 +46,27 @@ var bodies = []struct {
 	{"DECLARE CONTINUE HANDLER FOR 1146 SET sql_mode = @m; DO 1;" + hiding, changedSettings},
 	{"SET @q = 'SET @a = 1, sql_mode = @m';" + run + hiding, unknownText},
 	{"/*!50003 SET sql_mode = @m */;" + hiding, changedSettings},
-	{"DO 1 /*!80499 ; SET sql_mode = @m */;" + hiding, unreadable},
+	{"DO 1 /*!999999 ; SET sql_mode = @m */;" + alter, fault{}},
+
+	// The spelling of DDL.
+	{hiding, unplainDDL},
+	{"IF @a THEN DROP TABLE `\u8868`; END IF;", unplainDDL},
+	{"DROP #1234/*!other.t,*/\nTABLE t;", unplainDDL},
+	{"TRUNCATE `my-app`.t; SELECT TRUNCATE(1, 2), '\\n';", fault{}},
+	{"CREATE TEMPORARY TABLE t SELECT name AS `\u8868`, '\\n';", fault{}},
+	{"CREATE TABLE t (name TEXT DEFAULT NULL, a INT CHECK (a > 0)) SELECT name; DO NULL;", fault{}},
+	{"ALTER TABLE t ADD PARTITION (PARTITION p1 VALUES IN (1)); INSERT INTO t VALUES (1);", fault{}},
+	{"CREATE TABLE t (a BLOB DEFAULT (NAME) DEFAULT (1));", variableInDDL},
+	{"CREATE TABLE t (a INT DEFAULT (1), name TEXT DEFAULT '', KEY (a, name));", fault{}},
+	{"CREATE INDEX i ON t (a, (CONCAT(a, name)));", variableInDDL},
+	{"DECLARE \u00e9 TEXT; ALTER TABLE t ADD CHECK (a <> e);", variableInDDL},
+	{"DECLARE repair, v TEXT; ALTER TABLE t PARTITION BY HASH (a + v);", variableInDDL},
+	{"ALTER EVENT e ON SCHEDULE AT name;", variableInDDL},
+	{"SET DEFAULT ROLE NONE;", defaultRole},
+	{"SET @q = 'SET DEFAULT ROLE NONE';" + run, unknownText},
+	{`SET @q = 'ALTER TABLE t COMMENT "\\""';` + run, unknownText},
+	{"SET @q = 'ALTER TABLE `t` ADD `a #` INT';" + run, unknownText},
+	{"SET @q = 'ALTER TABLE `t` ADD `a` INT';" + run, fault{}},
 
 	// The settings between PREPARE and EXECUTE.
 	{run, unknownText},
@@ -97,11 +121,58 @@ var bodies = []struct {
 func checkProcedure(statements string, isMariaDB bool) error {
 	sql := []byte("CREATE PROCEDURE p(name TEXT) BEGIN " + statements + " END")
 	mode := parse.Mode{MariaDB: isMariaDB, Version: 80400}
-	tree, err := parse.Parse(sql, mode)
+	tree, sql, err := parseResolved(sql, mode)
 	if err != nil {
 		return err
 	}
-	return CheckCode(tree, sql, mode)
+	return CheckCode(tree, sql, Client{Mode: mode, IsUTF8: true})
+}
+
+// parseResolved returns a statement as a gateway checks it.
+func parseResolved(sql []byte, mode parse.Mode) (parse.Statement, []byte, error) {
+	tree, err := parse.Parse(sql, mode)
+	if err != nil {
+		return nil, nil, err
+	}
+	resolved, err := Resolve(tree, sql, mode)
+	if resolved == nil || err != nil {
+		return tree, sql, err
+	}
+	return parseResolved(resolved, mode)
+}
+
+func TestResolve(t *testing.T) {
+	for sql, want := range map[string]string{
+		"/*!50003 CREATE*/ /*!50003 PROCEDURE p() DO /* a */ 1 */": " CREATE  PROCEDURE p() DO /* a */ 1 ",
+		"CREATE FUNCTION f() RETURNS INT RETURN 1-/*!50000-*/ 1":   "CREATE FUNCTION f() RETURNS INT RETURN 1- - 1",
+		"CREATE TABLE t (a INT /*!90000 x */) /*!999999 SHARD BY (a) */": "CREATE TABLE t (a INT ) " +
+			"/*!999999 SHARD BY (a) */",
+		"ALTER TABLE t COMMENT '/*!1*/' # /*!2*/": "ALTER TABLE t COMMENT '/*!1*/' # /*!2*/",
+		"SELECT /*!40001 SQL_NO_CACHE */ 1":       "SELECT /*!40001 SQL_NO_CACHE */ 1",
+	} {
+		if _, got, err := parseResolved([]byte(sql), parse.Mode{Version: 80400}); string(got) != want {
+			t.Errorf("%s became %q (%v), want %q", sql, got, err, want)
+		}
+	}
+}
+
+func TestOtherCharacterSets(t *testing.T) {
+	for sql, want := range map[string]fault{
+		"CREATE TABLE t\xe9 (a ENUM('\xe9'))": {},
+		"CREATE TABLE t SELECT '\xe9'":        regeneratedCharset,
+		"CREATE VIEW v AS SELECT '\xe9'":      {},
+		"CREATE VIEW v (\xe9) AS SELECT 1":    regeneratedName,
+		"DROP VIEW v, v\xe9":                  regeneratedName,
+		"DROP PROCEDURE p\xe9":                regeneratedName,
+	} {
+		tree, err := parse.Parse([]byte(sql), parse.Mode{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := faultOfStatement(tree, []byte(sql), Client{}); got != want {
+			t.Errorf("%q: got %q, want %q", sql, got.what, want.what)
+		}
+	}
 }
 
 func TestCheckCode(t *testing.T) {
@@ -121,10 +192,12 @@ func TestCheck(t *testing.T) {
 		"SET STATEMENT sql_mode = '' FOR ALTER TABLE t COMMENT 'a'":                   true,
 		`SET STATEMENT sql_mode = '' FOR INSERT INTO t VALUES ('\\')`:                 false,
 		"SET STATEMENT sql_mode = '' FOR CREATE TABLE a LIKE b":                       true,
-		"CREATE FUNCTION f() RETURNS INT RETURN 1-/*!50000-*/ 1":                      true,
+		"CREATE FUNCTION f() RETURNS INT RETURN 1-/*!50000-*/ 1":                      false,
 		"CREATE FUNCTION f() RETURNS INT RETURN 1 /*!50000 --*/ 1":                    true,
 		"CREATE FUNCTION f() RETURNS INT RETURN 1/*!+2*/ --/* c */1":                  false,
-		"CREATE PROCEDURE p() /*!50000 EXE*/CUTE s":                                   true,
+		"/*1234567/*!other.t,*/ DROP TABLE t":                                         true,
+		"/* app */ DROP TABLE IF EXISTS /*! t */":                                     false,
+		"CREATE TABLE t (a INT) /*!999999 SHARD BY (`/*/ */`) */":                     true,
 		"/*!50003 CREATE*/ /*!50020 DEFINER=`u`@`%`*/ /*!50003 PROCEDURE p() DO 1 */": false,
 		"CREATE EVENT e ON SCHEDULE AT NOW() DO DELETE FROM voil\u00e0":               true,
 		"CREATE EVENT e ON SCHEDULE AT NOW() DO DELETE FROM `voil\u00e0`":             false,
@@ -134,11 +207,11 @@ func TestCheck(t *testing.T) {
 		"SET STATEMENT sql_mode = ORACLE FOR CREATE PROCEDURE p() EXECUTE s": true,
 	} {
 		mode := parse.Mode{MariaDB: true}
-		tree, err := parse.Parse([]byte(sql), mode)
-		if err != nil {
-			t.Fatal(err)
+		tree, resolved, err := parseResolved([]byte(sql), mode)
+		if err == nil {
+			err = Check(tree, resolved, Client{Mode: mode, IsUTF8: true})
 		}
-		if err := Check(tree, []byte(sql), mode); (err != nil) != isRefused {
+		if errcode.Has(err, errcode.MisreadByReplicas) != isRefused {
 			t.Errorf("%s: got %v", sql, err)
 		}
 	}

@@ -105,7 +105,7 @@ func (w *walker) checkDDL(s *program.SQL, x *parse.DDLStmt) {
 	if hasBody && x.Object != "VIEW" {
 		w.refuse(nestedCode)
 	}
-	w.refuse(faultOfStatement(x, s.Text, w.mode))
+	w.refuse(faultOfStatement(x, s.Text, Client{w.mode, w.isUTF8}))
 	// Row-based logging leaves temporary tables out, but their definitions can be copied.
 	if !x.Temporary || x.Verb != "DROP" {
 		w.checkSteady()
@@ -140,7 +140,7 @@ func (w *walker) changesSettings(s *program.SQL, x *parse.SetStmt) bool {
 	case "NAMES":
 		isUTF8 := slices.Contains([]string{"utf8", "utf8mb3", "utf8mb4"}, strings.ToLower(x.Args[0]))
 		hasMoreItems := parse.Lexemes(s.Text, w.mode).Has(",")
-		return !isUTF8 || hasMoreItems || w.mode.Space != 0
+		return !isUTF8 || hasMoreItems || !w.isUTF8
 	default:
 		return true
 	}
@@ -159,11 +159,21 @@ func (w *walker) keepsMode(s *program.SQL, item parse.SetItem) bool {
 	if len(value) != 1 || value[0].Kind != parse.LexString {
 		return false
 	}
-	// A server takes a string of digits for a set of bits.
-	flags := strings.ToLower(strings.ReplaceAll(value[0].Value, ",", ""))
-	hasOnlyNames := isPlainName(flags) && !strings.ContainsAny(flags, "0123456789")
-	isSafe := !strings.Contains(strings.ToUpper(flags), UnsafeMode)
-	return hasOnlyNames && isSafe && w.mode.WithSQLMode(value[0].Value) == w.mode
+	for flag := range strings.SplitSeq(strings.ToUpper(value[0].Value), ",") {
+		if !slices.Contains(knownModes, flag) {
+			return false
+		}
+	}
+	return isASCII(value[0].Value) && w.mode.WithSQLMode(value[0].Value) == w.mode
+}
+
+// knownModes are the flags of sql_mode whose whole effect on the syntax shows in a parse.Mode.
+// Servers also accept numbers, and MariaDB accepts ALL.
+var knownModes = []string{
+	"", "ALLOW_INVALID_DATES", "ERROR_FOR_DIVISION_BY_ZERO", "IGNORE_SPACE", "NO_AUTO_CREATE_USER",
+	"NO_AUTO_VALUE_ON_ZERO", "NO_BACKSLASH_ESCAPES", "NO_ENGINE_SUBSTITUTION", "NO_UNSIGNED_SUBTRACTION",
+	"NO_ZERO_DATE", "NO_ZERO_IN_DATE", "ONLY_FULL_GROUP_BY", "PIPES_AS_CONCAT", "STRICT_ALL_TABLES",
+	"STRICT_TRANS_TABLES", "TRADITIONAL",
 }
 
 // assign accounts for giving a variable the value, which is part of s. Both are nil for NULL.

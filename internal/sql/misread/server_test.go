@@ -79,7 +79,9 @@ func TestAcceptedCodeOnServers(t *testing.T) {
 			if err != nil { // the code has not reached a probe
 				continue
 			}
-			isMisread, isAccepted := rows[0][0].String() == "1", checkProcedure(code, c.IsMariaDB()) == nil
+			// The spelling alone would refuse every probe, and so hide a mistake about the control flow.
+			isAccepted := checkProcedure(strings.ReplaceAll(code, `\`, ""), c.IsMariaDB()) == nil
+			isMisread := rows[0][0].String() == "1"
 			switch {
 			case isMisread && isAccepted:
 				t.Fatalf("the check accepts %s", code)

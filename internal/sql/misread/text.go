@@ -110,14 +110,16 @@ func (w *walker) textOfLiteral(value string) text {
 }
 
 // isSafeDDL reports whether sql is DDL that a client could send. It must have no comments and only
-// ASCII, because the text passes through variables that can cut it off or convert it.
+// plain ASCII, because the text passes through variables that can cut it off or convert it. The
+// character set swe7, for example, has neither the backslash nor the backtick.
 func (w *walker) isSafeDDL(sql string) bool {
 	tree, _ := parse.Parse([]byte(sql), w.mode) // an error leaves no tree
 	x, isDDL := tree.(*parse.DDLStmt)
-	isPlain := isASCII(sql) && !strings.Contains(sql, "/*")
+	hasComment := strings.Contains(sql, "/*") || len(parse.Comments([]byte(sql), w.mode)) > 0
+	isPlain := isASCII(sql) && !hasComment && isPlainlySpelled(parse.Lexemes([]byte(sql), w.mode), []byte(sql))
 	hidesCode := isDDL && definesCode(x) && x.Object != "VIEW"
 	if !isDDL || !isPlain || hidesCode {
 		return false
 	}
-	return faultOfStatement(x, []byte(sql), w.mode) == fault{}
+	return faultOfStatement(x, []byte(sql), Client{w.mode, w.isUTF8}) == fault{}
 }

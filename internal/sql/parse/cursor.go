@@ -55,12 +55,22 @@ func (c Cursor) Within(span Span) Cursor {
 func (c Cursor) Text(src []byte) string {
 	var b strings.Builder
 	for i, x := range c {
-		if i > 0 && c[i-1].End < x.Start {
-			b.WriteByte(' ')
-		}
+		b.WriteString(c.SpaceBefore(i))
 		b.Write(x.Text(src))
 	}
 	return b.String()
+}
+
+// SpaceBefore returns the white space, if any, that must precede token i in a text that has the
+// tokens without their comments.
+func (c Cursor) SpaceBefore(i int) string {
+	followsGap := i > 0 && c[i-1].End < c[i].Start
+	// In 1--/**/1 the dashes are two operators, but a space after them would start a comment.
+	isSecondDash := c[i].Word == "-" && c.At(i-1).Word == "-"
+	if followsGap || isSecondDash {
+		return " "
+	}
+	return ""
 }
 
 // Take consumes and returns up to n tokens.

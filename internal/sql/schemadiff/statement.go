@@ -35,8 +35,8 @@ func newStatement(original string, mode parse.Mode) statement {
 		closesCode := strings.Count(gap, "/*") != strings.Count(gap, "*/")
 		switch {
 		case i == 0:
-		case opensCode || closesCode:
-			b.WriteByte(' ')
+		case opensCode || closesCode, gap == "":
+			b.WriteString(tokens.SpaceBefore(i))
 		default:
 			b.WriteString(gap)
 		}

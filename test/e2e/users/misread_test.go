@@ -92,6 +92,30 @@ func TestReplicasReadDDLAsPrimary(t *testing.T) {
 			"SET sql_mode = IGNORE_BAD_TABLE_OPTIONS",
 			"CREATE TABLE loot_%[1]s (a INT) foo = `1 SELECT * FROM other.secret #` SELECT 1 a FROM DUAL WHERE 0",
 		},
+		"dashes": {
+			procedure("", "DO 1--/**/1; SET "+noEscapes+"; "+theft+"; DO '\n; END #'"), "CALL %[1]s()",
+		},
+		"migration": {
+			"CREATE TABLE %[1]s (id INT PRIMARY KEY)", "SET ddl_strategy = 'online'",
+			"ALTER TABLE %[1]s ADD b INT DEFAULT (1--/**/1) COMMENT '\n), RENAME TO other.planted #'", "DO SLEEP(5)",
+		},
+		"dropped": {"CREATE TABLE %[1]s (id INT PRIMARY KEY)", "/*1234567/*!other.victim,*/ DROP TABLE %[1]s"},
+		"unopened": {
+			"BEGIN NOT ATOMIC /*! CREATE TABLE loot_%[1]s (a INT DEFAULT (2 */* 3)) " +
+				"COMMENT '*/ 1)) SELECT * FROM other.secret #'; END",
+		},
+		"all_modes": {procedure("", "SET sql_mode = 'ALL'; "+theft), "CALL %[1]s()"},
+		"armscii": {
+			"SET NAMES armscii8",
+			strings.ReplaceAll(procedure("", "DECLARE "+variable+" INT; "+
+				"CREATE TABLE loot_%[1]s (a INT DEFAULT ("+variable+") DEFAULT (1))"), "'", "\xff"),
+			"CALL %[1]s()",
+		},
+		"value": {
+			procedure("", "DECLARE v TEXT CHARSET utf16 DEFAULT _utf16 x'2729'; "+
+				"CREATE TABLE loot_%[1]s (b BLOB DEFAULT (v) DEFAULT (1))"),
+			"CALL %[1]s()",
+		},
 		"padded": {procedure("", "SET `sql_mode ` = 'NO_BACKSLASH_ESCAPES'; "+theft), "CALL %[1]s()"},
 		"event": {
 			"CREATE EVENT %[1]s ON SCHEDULE AT NOW() DO BEGIN SET " + noEscapes + "; " + theft + "; END",
@@ -105,7 +129,7 @@ func TestReplicasReadDDLAsPrimary(t *testing.T) {
 			}
 			root := f.login("root", "")
 			f.run(root, "CREATE DATABASE other", "CREATE TABLE other.secret (card INT PRIMARY KEY)",
-				"INSERT INTO other.secret VALUES (4111)")
+				"INSERT INTO other.secret VALUES (4111)", "CREATE TABLE other.victim (id INT PRIMARY KEY)")
 			f.user("thief", "ALL ON commerce.*")
 			for name, steps := range attacks {
 				thief := f.login("thief", "")
@@ -129,6 +153,60 @@ func TestReplicasReadDDLAsPrimary(t *testing.T) {
 			if loot != "" {
 				t.Errorf("the replica has copied another tenant's rows into %s", loot)
 			}
+			tables := f.onServer(replica, "SELECT GROUP_CONCAT(TABLE_NAME ORDER BY TABLE_NAME) "+
+				"FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'other'")
+			if tables != "secret,victim" {
+				t.Errorf("on the replica, the other tenant has the tables %s", tables)
+			}
+		})
+	}
+}
+
+// TestReplicasGetSameDefinitions sends ordinary DDL that a plain replica would run differently. A
+// gateway may refuse some of it, but the replica must keep running and get the primary's tables.
+func TestReplicasGetSameDefinitions(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	const latin1 = "SET NAMES latin1"
+	accepted := [][]string{
+		{latin1, "CREATE TABLE t (id INT PRIMARY KEY, e ENUM('\xe9') DEFAULT '\xe9')", "INSERT INTO t (id) VALUES (1)"},
+		{latin1, "CREATE TABLE selected (PRIMARY KEY (id)) SELECT * FROM t", "INSERT INTO selected VALUES (2, '\xe9')"},
+		{latin1, "CREATE TEMPORARY TABLE scratch LIKE t", "CREATE TABLE liked LIKE scratch"},
+		{"SET div_precision_increment = 9", "ALTER TABLE t ADD n INT"},
+		{"SET innodb_strict_mode = 1", "CREATE TABLE a (id INT PRIMARY KEY)", "CREATE TABLE b LIKE a"},
+		{"CREATE TEMPORARY TABLE scratch (a INT)", "RENAME TABLE a TO c, b TO a, c TO b"},
+	}
+	doubtful := [][]string{
+		{latin1, "CREATE TABLE `u\xe9` (id INT PRIMARY KEY) SELECT 1 id"},
+		{latin1, "CREATE VIEW `v\xe9` AS SELECT 1", "DROP VIEW `v\xe9`"},
+		{latin1, "CREATE PROCEDURE `p\xe9`() DO 1", "DROP PROCEDURE `p\xe9`"},
+		{"CREATE TEMPORARY TABLE scratch (a INT)", "RENAME TABLE scratch TO other_scratch, a TO c"},
+		{"CREATE TEMPORARY TABLE t (a INT)", "RENAME TABLE t TO scratch, b TO d"},
+		{"SET innodb_strict_mode = 0", "CREATE TABLE lenient (id INT PRIMARY KEY) KEY_BLOCK_SIZE = 3"},
+		{"SET old_mode = ''", "CREATE TABLE wide (id INT PRIMARY KEY, a TEXT CHARSET utf8)"},
+		{"SET div_precision_increment = 9", "ALTER TABLE selected ADD third DECIMAL(30, 25) AS (id / 3) STORED"},
+	}
+	const columns = "SELECT GROUP_CONCAT(TABLE_NAME, '.', COLUMN_NAME, ' ', COLUMN_TYPE, " +
+		"IFNULL(CHARACTER_SET_NAME, '') ORDER BY TABLE_NAME, COLUMN_NAME) " +
+		"FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = 'commerce'"
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			f := fixture{
+				cluster.Start(t, cluster.Options{Flavor: flavor, Args: []string{"--shards=-", "--replicas=1"}}), t,
+			}
+			f.user("app", "ALL ON commerce.*")
+			for _, steps := range accepted {
+				f.run(f.login("app", ""), steps...)
+			}
+			for _, steps := range doubtful {
+				app := f.login("app", "")
+				for _, sql := range steps {
+					_, err := app.Exec(t.Context(), sql)
+					t.Logf("%q: %v", sql, err)
+				}
+			}
+			f.run(f.login("app", ""), "CREATE TABLE last (id INT PRIMARY KEY)")
+			primary, replica := f.server("commerce", "-", "primary"), f.server("commerce", "-", "replica")
+			f.awaitServer(replica, columns, f.onServer(primary, columns))
 		})
 	}
 }
