@@ -145,7 +145,8 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 	if sqlddl.Of(q.Tree) != nil && props.UsesXA(q.SQL, r.back.Mode) {
 		return Outcome{}, backend.RefuseXA()
 	}
-	if err := cmp.Or(r.checkSetPassword(q), r.checkLogged(q)); err != nil {
+	// These apply to an inert event too, because a later move can give its body to a server.
+	if err := cmp.Or(r.checkSetPassword(q), r.checkLogged(q), r.checkLoggedCode(q)); err != nil {
 		return Outcome{}, err
 	}
 	// The checks below are for what a server runs. Gateways check each statement of an inert event.
@@ -157,9 +158,6 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 		return Outcome{Replacement: inert}, r.register(q)
 	}
 	if err := r.checkNewCode(q); err != nil {
-		return Outcome{}, err
-	}
-	if err := r.checkLoggedCode(q); err != nil {
 		return Outcome{}, err
 	}
 	if err := r.register(q); err != nil && r.needsRecord(q) {

@@ -14,8 +14,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// PrepareForLog returns a text that must replace that of q, or nil. It may also change the session's
-// character set until the statement ends. It accepts statements of any kind.
+// PrepareForLog returns a text that must replace that of q, or nil. It may also change the
+// session's character set until the statement ends. It accepts statements of any kind.
 func (r *Runner) PrepareForLog(q Statement) ([]byte, error) {
 	resolved, err := misread.Resolve(q.Tree, q.SQL, r.back.Mode)
 	if resolved != nil || err != nil {
@@ -42,11 +42,7 @@ func (r *Runner) checkLogged(q Statement) error {
 	case x.Verb == "RENAME" && r.back.Mode.MariaDB:
 		return r.checkRename(x)
 	case x.Verb == "CREATE", x.Verb == "ALTER":
-		definition := x.Range()
-		if x.Query != nil {
-			definition.End = x.Query.Range().Start
-		}
-		return r.vars.CheckUnlogged(parse.Lexemes(q.SQL, r.back.Mode).Within(definition))
+		return r.vars.CheckUnlogged(misread.DefinitionTokens(x, q.SQL, r.back.Mode))
 	}
 	return nil
 }

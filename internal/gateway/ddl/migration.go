@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/misread"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -65,6 +66,9 @@ func (r *Runner) OnlineStatement(stmt parse.Statement, sql []byte) (*sqlddl.Alte
 // OnlineStatement for q, which the caller has authorized. If the change goes on in the background,
 // Migrate returns its ID, which the client needs to follow it.
 func (r *Runner) Migrate(x *sqlddl.Alter, q Statement) (unfinished string, _ error) {
+	if err := misread.Check(q.Tree, q.SQL, r.client()); err != nil {
+		return "", err
+	}
 	planned, _, _ := strings.Cut(cmp.Or(q.Plan.Tables...), ".")
 	database := cmp.Or(x.Schema, r.back.Route.Scope.Database, planned)
 	strategy := r.session.Strategy()

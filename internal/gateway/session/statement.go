@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
+	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/gateway/tableaudit"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -487,6 +488,9 @@ func (s *Session) parseSource(st *statement) error {
 	}
 	if sourceguard.NamesReservedVariable(st.sql, s.back.Mode) {
 		return errcode.New(errcode.ForbiddenObject, rewrite.Sidecar)
+	}
+	if err := variables.CheckNames(st.sql, s.back.Mode); err != nil {
+		return err
 	}
 	if err := s.parse(st.text); err != nil {
 		if setsPurgedGTIDs(st.sql, s.back.Mode) {

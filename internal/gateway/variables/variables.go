@@ -7,10 +7,12 @@
 package variables
 
 import (
+	"bytes"
 	"cmp"
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
@@ -164,6 +166,22 @@ func (v *Variables) DDLStrategy() ddl.Strategy { return v.strategy }
 // User returns a map from lower-case user variable names to SQL literals. It must not be modified
 // and is valid until the next change.
 func (v *Variables) User() map[string]string { return v.user }
+
+// CheckNames refuses a statement that uses a user variable whose name is not UTF-8. The gateway
+// compares names in lower case, which would lose their other bytes. A definition may have such
+// names, because it does not use them yet.
+func CheckNames(sql []byte, mode parse.Mode) error {
+	if bytes.IndexByte(sql, '@') < 0 || utf8.Valid(sql) {
+		return nil
+	}
+	tokens := parse.Lexemes(sql, mode)
+	isInvalid := func(x parse.Lexeme) bool { return !utf8.ValidString(x.Variable) }
+	if tokens.Is("CREATE", "ALTER") || !slices.ContainsFunc(tokens, isInvalid) {
+		return nil
+	}
+	return errcode.New(errcode.Unsupported, "a user variable whose name is neither ASCII nor UTF-8",
+		"run SET NAMES utf8mb4 first, or choose another name")
+}
 
 // SetUser sets a user variable to an SQL literal.
 func (v *Variables) SetUser(name, literal string) error {

@@ -12,6 +12,36 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
+// TestForgedForeignKey has MariaDB print a part of a variable's name as a clause of the table.
+func TestForgedForeignKey(t *testing.T) {
+	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+		c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		if !c.IsMariaDB() {
+			t.Skip("MySQL allows no variable in a table's expressions")
+		}
+		for _, sql := range []string{
+			"SET sql_log_bin = 0", "CREATE DATABASE shop", "USE shop",
+			"CREATE TABLE honest (id INT PRIMARY KEY, a INT DEFAULT (@a), FOREIGN KEY (a) REFERENCES honest (id))",
+			"CREATE TABLE forged (c INT, a INT DEFAULT (@'`a:=1, FOREIGN KEY (c) REFERENCES other.t (id) /*`' := 1), " +
+				"y INT DEFAULT (@'`*/, y int DEFAULT @b`' := 1))",
+		} {
+			if _, err := c.Exec(t.Context(), sql); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if _, _, err := showCreateTable(t.Context(), c, "shop", "honest"); err != nil {
+			t.Error(err)
+		}
+		if _, _, err := showCreateTable(t.Context(), c, "shop", "forged"); !strings.Contains(fmt.Sprint(err), "lacks") {
+			t.Errorf("got %v for a forged key", err)
+		}
+	})
+}
+
 // TestReadDefinition checks that a table recreated from its definition has byte-identical members
 // and defaults.
 func TestReadDefinition(t *testing.T) {

@@ -11,9 +11,9 @@ import (
 
 // Check validates a client character set, given as a name or SQL literal; "" is the
 // default. It rejects character sets in which a multibyte character can contain a quote or
-// backslash byte, because the gateway and the server would disagree on where a string ends. It rejects
-// armscii8 because its byte 0xff converts to a quote. It also rejects anything that is not a known
-// name, because servers accept numbers and other spellings of the unsafe names.
+// backslash byte, because the gateway and the server would disagree on where a string ends. It
+// rejects armscii8 because its byte 0xff converts to a quote. It also rejects anything that is not
+// a known name, because servers accept numbers and other spellings of the unsafe names.
 func Check(charset string) error {
 	switch name := strings.ToLower(strings.Trim(charset, "'\"")); name {
 	case "", "default", "utf8mb4", "utf8mb3", "utf8", "binary", "ascii", "latin1", "latin2", "latin5", "latin7",

@@ -60,7 +60,11 @@ func Resolve(tree parse.Statement, sql []byte, mode parse.Mode) ([]byte, error) 
 func NeedsUTF8(tree parse.Statement, sql []byte) bool {
 	x, isDDL := props.Body(tree).(*parse.DDLStmt)
 	// The value of a parameter is in the client's character set too.
-	return isDDL && isRegenerated(x) && isASCII(string(sql)) && !bytes.ContainsRune(sql, '?')
+	mayHaveParameter := bytes.ContainsRune(sql, '?')
+	if !isDDL || mayHaveParameter {
+		return false
+	}
+	return isRegenerated(x) && isASCII(string(sql))
 }
 
 // Check refuses a client's statement that replicas could misread, at once or when its code runs. It
@@ -85,8 +89,10 @@ func faultOfStatement(tree parse.Statement, sql []byte, client Client) fault {
 		return statementMode
 	case earlyEnd.Match(sql):
 		return nestedComment
+	case !client.IsUTF8 && hasCreateSelect(body, sql, mode):
+		return regeneratedCharset
 	case !isDDL:
-	// MariaDB copies what looks like a comment into its logged DROP, even from inside a plain comment.
+	// MariaDB copies what looks like a comment into its logged DROP, even from inside another.
 	case x.Verb == "DROP" && hasExecutableMark(sql):
 		return copiedComment
 	case isRegenerated(x) && mode.NoBackslashEscapes:
@@ -95,6 +101,8 @@ func faultOfStatement(tree parse.Statement, sql []byte, client Client) fault {
 		return regeneratedCharset
 	case isRegenerated(x) && parse.Lexemes(sql, mode).Has("SECONDARY_ENGINE"): // it loses its quotes
 		return secondaryEngine
+	case mode.MariaDB && definesColumns(x) && !printsFaithfully(DefinitionTokens(x, sql, mode)):
+		return unescapedText
 	case !client.IsUTF8 && !mode.MariaDB && !isASCII(regeneratedNames(x)):
 		return regeneratedName
 	case (!definesCode(x) || x.Object == "VIEW") && hasSettingHint(sql, mode):
@@ -106,8 +114,22 @@ func faultOfStatement(tree parse.Statement, sql []byte, client Client) fault {
 	return fault{}
 }
 
-// hasExecutableMark compares bytes, so it also finds the start of an executable comment in a string,
-// a name or another comment.
+// hasCreateSelect reports whether the code in a statement, if any, has a CREATE TABLE ... SELECT
+// that servers log.
+func hasCreateSelect(stmt parse.Statement, sql []byte, mode parse.Mode) bool {
+	span, hasCode := codeOf(stmt)
+	if !hasCode {
+		return false
+	}
+	return slices.ContainsFunc(splitAtSemicolons(parse.Lexemes(sql, mode).Within(span)), func(part parse.Cursor) bool {
+		create := fromVerb(part, "CREATE")
+		createsTable := create.Starts("CREATE", "TABLE") || create.Starts("CREATE", "OR", "REPLACE", "TABLE")
+		return createsTable && create.Has("SELECT")
+	})
+}
+
+// hasExecutableMark compares bytes, so it also finds the start of an executable comment in a
+// string, a name or another comment.
 func hasExecutableMark(sql []byte) bool {
 	return bytes.Contains(sql, []byte("/*!")) || bytes.Contains(sql, []byte("/*M!"))
 }
@@ -279,6 +301,10 @@ var (
 	}
 	variableInDDL = fault{
 		"DDL that may use a variable outside its query", "use a literal, or send that DDL as a statement of its own",
+	}
+	unescapedText = fault{
+		"a table's definition with a variable's name or a literal that MariaDB does not escape",
+		"write the literal without an introducer such as _utf8mb4, and give the variable a plain name",
 	}
 	defaultRole   = fault{"SET DEFAULT ROLE", "send it as a statement of its own"}
 	unquotedSpace = fault{

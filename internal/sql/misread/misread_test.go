@@ -85,7 +85,7 @@ var bodies = []struct {
 	{"PREPARE s FROM 'DO 1'; BEGIN DECLARE EXIT HANDLER FOR 1 CALL o(); END; EXECUTE s;", staleExecute},
 
 	// The first words of a text.
-	{notFound + "SET @q = CONCAT('create  temporary table ', name);" + run, fault{}},
+	{notFound + "SET @q = CONCAT('create  temporary table t as select ', name);" + run, fault{}},
 	{"SET @q = 'SELECT 1'; WHILE @a DO SET @q = CONCAT(@q, ', 2'); END WHILE;" + run, fault{}},
 	{"IF @a THEN SET @q = 'SELECT 1'; ELSE SET @q = 'DO 1'; END IF;" + run, fault{}},
 	{"SET @q = (SELECT IF(COUNT(*), 'DO 0', 'DROP TABLE t') FROM u);" + run, fault{}},
@@ -102,7 +102,7 @@ var bodies = []struct {
 	{"DECLARE v CHAR(2) DEFAULT 'SELECT'; SET @q = CONCAT(v, name);" + run, unknownText},
 	{"DECLARE v TEXT DEFAULT 'DO 1'; CALL other(v); SET @q = v;" + run, unknownText},
 	{"DECLARE v TEXT DEFAULT 'DO 1'; SELECT name INTO v; SET @q = v;" + run, unknownText},
-	{"DECLARE v VARCHAR(99); SET v = 'SELECT 1'; SET v = CONCAT(v, name); SET @q = v;" + run, fault{}},
+	{"DECLARE v VARCHAR(100); SET v = 'SELECT 1'; SET v = CONCAT(v, name); SET @q = v;" + run, fault{}},
 	{"SELECT CONCAT('DELETE FROM ', name) INTO @q;" + run + "SET @q = 'DO 1';" + run, fault{}},
 	{"SELECT 'DO 1' INTO @q FROM DUAL WHERE 0;" + run, unknownText},
 	{"DECLARE e TEXT DEFAULT 'DO 1'; SELECT name INTO \u00e9; SET @q = e;" + run, unknownText},
@@ -158,12 +158,13 @@ func TestResolve(t *testing.T) {
 
 func TestOtherCharacterSets(t *testing.T) {
 	for sql, want := range map[string]fault{
-		"CREATE TABLE t\xe9 (a ENUM('\xe9'))": {},
-		"CREATE TABLE t SELECT '\xe9'":        regeneratedCharset,
-		"CREATE VIEW v AS SELECT '\xe9'":      {},
-		"CREATE VIEW v (\xe9) AS SELECT 1":    regeneratedName,
-		"DROP VIEW v, v\xe9":                  regeneratedName,
-		"DROP PROCEDURE p\xe9":                regeneratedName,
+		"CREATE TABLE t\xe9 (a ENUM('\xe9'))":          {},
+		"CREATE TABLE t SELECT '\xe9'":                 regeneratedCharset,
+		"CREATE PROCEDURE p() CREATE TABLE t SELECT 1": regeneratedCharset,
+		"CREATE VIEW v AS SELECT '\xe9'":               {},
+		"CREATE VIEW v (\xe9) AS SELECT 1":             regeneratedName,
+		"DROP VIEW v, v\xe9":                           regeneratedName,
+		"DROP PROCEDURE p\xe9":                         regeneratedName,
 	} {
 		tree, err := parse.Parse([]byte(sql), parse.Mode{})
 		if err != nil {
@@ -186,21 +187,32 @@ func TestCheckCode(t *testing.T) {
 	}
 }
 
+func TestUnknownTemporaryTable(t *testing.T) {
+	const body = "SET @q = CONCAT('CREATE TEMPORARY TABLE t (', name);" + run
+	if checkProcedure(body, false) != nil || checkProcedure(body, true) == nil {
+		t.Error("only MySQL may get a temporary table with unknown columns")
+	}
+}
+
 func TestCheck(t *testing.T) {
 	const other = "SET STATEMENT lock_wait_timeout = 1 FOR "
 	for sql, isRefused := range map[string]bool{
-		"SET STATEMENT sql_mode = '' FOR ALTER TABLE t COMMENT 'a'":                   true,
-		`SET STATEMENT sql_mode = '' FOR INSERT INTO t VALUES ('\\')`:                 false,
-		"SET STATEMENT sql_mode = '' FOR CREATE TABLE a LIKE b":                       true,
-		"CREATE FUNCTION f() RETURNS INT RETURN 1-/*!50000-*/ 1":                      false,
-		"CREATE FUNCTION f() RETURNS INT RETURN 1 /*!50000 --*/ 1":                    true,
-		"CREATE FUNCTION f() RETURNS INT RETURN 1/*!+2*/ --/* c */1":                  false,
-		"/*1234567/*!other.t,*/ DROP TABLE t":                                         true,
-		"/* app */ DROP TABLE IF EXISTS /*! t */":                                     false,
-		"CREATE TABLE t (a INT) /*!999999 SHARD BY (`/*/ */`) */":                     true,
-		"/*!50003 CREATE*/ /*!50020 DEFINER=`u`@`%`*/ /*!50003 PROCEDURE p() DO 1 */": false,
-		"CREATE EVENT e ON SCHEDULE AT NOW() DO DELETE FROM voil\u00e0":               true,
-		"CREATE EVENT e ON SCHEDULE AT NOW() DO DELETE FROM `voil\u00e0`":             false,
+		"SET STATEMENT sql_mode = '' FOR ALTER TABLE t COMMENT 'a'":                                           true,
+		`SET STATEMENT sql_mode = '' FOR INSERT INTO t VALUES ('\\')`:                                         false,
+		"SET STATEMENT sql_mode = '' FOR CREATE TABLE a LIKE b":                                               true,
+		"CREATE FUNCTION f() RETURNS INT RETURN 1-/*!50000-*/ 1":                                              false,
+		"CREATE FUNCTION f() RETURNS INT RETURN 1 /*!50000 --*/ 1":                                            true,
+		"CREATE FUNCTION f() RETURNS INT RETURN 1/*!+2*/ --/* c */1":                                          false,
+		"/*1234567/*!other.t,*/ DROP TABLE t":                                                                 true,
+		"CREATE TABLE t (a TEXT DEFAULT (CONCAT(_utf8mb4'$.a', 'it''s', @v))) SELECT @`a b` := _latin1'\\\\'": false,
+		"CREATE TEMPORARY TABLE t (a TEXT DEFAULT (_utf8mb4'it''s') DEFAULT 1)":                               true,
+		"ALTER TABLE t ADD CHECK (a <> _latin1 x'27')":                                                        true,
+		"ALTER TABLE t ADD a INT DEFAULT (@`a b` := 1)":                                                       true,
+		"/* app */ DROP TABLE IF EXISTS /*! t */":                                                             false,
+		"CREATE TABLE t (a INT) /*!999999 SHARD BY (`/*/ */`) */":                                             true,
+		"/*!50003 CREATE*/ /*!50020 DEFINER=`u`@`%`*/ /*!50003 PROCEDURE p() DO 1 */":                         false,
+		"CREATE EVENT e ON SCHEDULE AT NOW() DO DELETE FROM voil\u00e0":                                       true,
+		"CREATE EVENT e ON SCHEDULE AT NOW() DO DELETE FROM `voil\u00e0`":                                     false,
 		other + hiding: false,
 		"SET STATEMENT sql_mode = '' FOR" + hiding:                           true,
 		other + "SET STATEMENT sql_mode = '' FOR" + hiding:                   true,

@@ -100,9 +100,14 @@ func (w *walker) checkSteady() {
 	}
 }
 
-func (w *walker) checkDDL(s *program.SQL, x *parse.DDLStmt) {
+// hasNestedCode reports whether DDL in a body has a body itself.
+func hasNestedCode(x *parse.DDLStmt) bool {
 	hasBody := x.Stored != nil && x.Stored.Body.End > x.Stored.Body.Start
-	if hasBody && x.Object != "VIEW" {
+	return hasBody && x.Object != "VIEW"
+}
+
+func (w *walker) checkDDL(s *program.SQL, x *parse.DDLStmt) {
+	if hasNestedCode(x) {
 		w.refuse(nestedCode)
 	}
 	w.refuse(faultOfStatement(x, s.Text, Client{w.mode, w.isUTF8}))

@@ -1,7 +1,8 @@
 package misread
 
 // This file examines each statement of a body on its own, and only by its tokens. It does not rely
-// on the analysis of the control flow, so a mistake there is not enough to hide code from a primary.
+// on the analysis of the control flow, so a mistake there is not enough to hide code from a
+// primary.
 
 import (
 	"bytes"
@@ -113,7 +114,7 @@ func parseDefinition(tokens parse.Cursor, sql []byte, mode parse.Mode) definitio
 	d := definition{tokens: tokens, span: parse.Span{Start: tokens[0].Start, End: tokens[len(tokens)-1].End}}
 	tree, _ := parse.Parse(sql[d.span.Start:d.span.End], mode) // an error leaves no tree
 	x, isDDL := tree.(*parse.DDLStmt)
-	if isDDL && (x.Object == "VIEW" || x.Stored == nil || x.Stored.Body.End == x.Stored.Body.Start) {
+	if isDDL && !hasNestedCode(x) {
 		d.tree = x
 	}
 	return d
@@ -131,10 +132,13 @@ func (d definition) fault(sql []byte, declared parse.Cursor, client Client) faul
 			return variableInDDL
 		}
 	}
-	if d.tree == nil {
-		return fault{}
+	switch {
+	case d.tree != nil:
+		return faultOfStatement(d.tree, sql[d.span.Start:d.span.End], client)
+	case client.Mode.MariaDB && !printsFaithfully(d.tokens):
+		return unescapedText
 	}
-	return faultOfStatement(d.tree, sql[d.span.Start:d.span.End], client)
+	return fault{}
 }
 
 // reservedInExpressions are frequent words that cannot be the name of a variable.

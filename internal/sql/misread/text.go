@@ -5,6 +5,7 @@ package misread
 // that a server logs as text or that changes the settings.
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 
@@ -16,11 +17,17 @@ import (
 // unloggedStarts has no entry that is the beginning of the words of another kind of statement.
 var unloggedStarts = []string{
 	"(", "SELECT", "WITH", "SHOW", "EXPLAIN", "DO", "INSERT", "REPLACE", "UPDATE", "DELETE", "CALL", "CHECK", "KILL",
-	"CREATE TEMPORARY TABLE", "CREATE OR REPLACE TEMPORARY TABLE", "DROP TEMPORARY TABLE",
+	"DROP TEMPORARY TABLE",
 }
 
+// temporaryCopy matches the start of a temporary table that gets all its columns from a query. On
+// MariaDB, any other could have an expression that is printed wrongly, and that a later CREATE
+// TABLE ... LIKE would log.
+var temporaryCopy = regexp.MustCompile(
+	"(?i)^CREATE (OR REPLACE )?TEMPORARY TABLE (IF NOT EXISTS )?((\\w+|`\\w+`)\\.)?(\\w+|`\\w+`) (AS )?SELECT\\b")
+
 // maxStart is the number of characters within which a text must have its first words.
-const maxStart = 60
+const maxStart = 100
 
 // text is what is known about the value of an expression. See isHarmless.
 type text struct{ harmless, extensible, noCall bool }
@@ -102,7 +109,8 @@ func (w *walker) textOfLiteral(value string) text {
 	startsWith := func(start string) bool {
 		return len(words) >= len(start) && strings.EqualFold(words[:len(start)], start)
 	}
-	if slices.ContainsFunc(unloggedStarts, startsWith) {
+	isSafeTemporary := temporaryCopy.MatchString(words) || !w.mode.MariaDB && startsWith("CREATE TEMPORARY TABLE")
+	if isSafeTemporary || slices.ContainsFunc(unloggedStarts, startsWith) {
 		return text{harmless: true, extensible: true, noCall: !startsWith("CALL")}
 	}
 	isSafe := w.isSafeDDL(value)

@@ -32,8 +32,8 @@ func WithoutCommentMarkers(sql []byte, mode Mode) []byte {
 
 // ResolveVersions returns sql as a server of the mode's version reads it: without the marks of the
 // executable comments that it runs, and without those that it skips. Plain comments stay, and so do
-// the comments that start within one of the spans keep. resolved is nil if there is nothing to remove.
-// ok is false if the result would have other tokens than sql, as it would for 1--/*! */ 1.
+// the comments that start within one of the spans keep. resolved is nil if there is nothing to
+// remove. ok is false if the result would have other tokens than sql, as it would for 1--/*! */ 1.
 func ResolveVersions(sql []byte, mode Mode, keep []Span) (resolved []byte, ok bool) {
 	if !bytes.Contains(sql, []byte("/*!")) && !bytes.Contains(sql, []byte("/*M!")) {
 		return nil, true
@@ -49,7 +49,8 @@ func ResolveVersions(sql []byte, mode Mode, keep []Span) (resolved []byte, ok bo
 				end = min(at+len("*/"), len(sql))
 			}
 			isKept := slices.ContainsFunc(keep, func(s Span) bool { return s.Start <= at && at < s.End })
-			if isEndMark || what == commentCode || what == commentIgnore && !isKept {
+			isMark := isEndMark || what == commentCode
+			if isMark || what == commentIgnore && !isKept {
 				edits.Replace(Span{at, end}, separator(sql, Span{at, end}))
 			}
 			at = max(end, at+1)

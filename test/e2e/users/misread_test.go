@@ -116,6 +116,14 @@ func TestReplicasReadDDLAsPrimary(t *testing.T) {
 				"CREATE TABLE loot_%[1]s (b BLOB DEFAULT (v) DEFAULT (1))"),
 			"CALL %[1]s()",
 		},
+		"introducer": {
+			"CREATE TABLE loot_%[1]s (a BLOB DEFAULT (CONCAT(_utf8mb4''''')) SELECT * FROM other.secret /*'))) " +
+				"COMMENT '*/ #' SELECT 1 a",
+		},
+		"assignment": {
+			"CREATE TABLE loot_%[1]s (a INT DEFAULT (@'`a:=1) SELECT * FROM other.secret /*`' := 1)) " +
+				"COMMENT '*/ #' SELECT 1 a",
+		},
 		"padded": {procedure("", "SET `sql_mode ` = 'NO_BACKSLASH_ESCAPES'; "+theft), "CALL %[1]s()"},
 		"event": {
 			"CREATE EVENT %[1]s ON SCHEDULE AT NOW() DO BEGIN SET " + noEscapes + "; " + theft + "; END",
@@ -205,6 +213,9 @@ func TestReplicasGetSameDefinitions(t *testing.T) {
 				}
 			}
 			f.run(f.login("app", ""), "CREATE TABLE last (id INT PRIMARY KEY)")
+			app := f.login("app", "")
+			f.run(app, latin1)
+			f.exec(app, "SELECT 1 INTO @`\xe9`", "neither ASCII nor UTF-8")
 			primary, replica := f.server("commerce", "-", "primary"), f.server("commerce", "-", "replica")
 			f.awaitServer(replica, columns, f.onServer(primary, columns))
 		})
