@@ -146,7 +146,7 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 		return Outcome{}, backend.RefuseXA()
 	}
 	// These apply to an inert event too, because a later move can give its body to a server.
-	if err := cmp.Or(r.checkSetPassword(q), r.checkLogged(q), r.checkLoggedCode(q)); err != nil {
+	if err := cmp.Or(r.checkSetPassword(q), r.checkLogged(q), r.checkUntrusted(q)); err != nil {
 		return Outcome{}, err
 	}
 	// The checks below are for what a server runs. Gateways check each statement of an inert event.

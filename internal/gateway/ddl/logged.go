@@ -74,11 +74,11 @@ func (r *Runner) objectOf(table parse.TableName) grant.Object {
 	return grant.Object{Database: cmp.Or(table.Schema.Name, r.back.Route.Scope.Database), Table: table.Name.Name}
 }
 
-// checkLoggedCode refuses code with which a user could make the replicas run DDL that no server has
-// checked against its grants. It accepts statements that have no code.
-func (r *Runner) checkLoggedCode(q Statement) error {
+// checkUntrusted refuses a statement with which a user could make the replicas run DDL that no
+// server has checked against its grants.
+func (r *Runner) checkUntrusted(q Statement) error {
 	if global := r.meta.Grants().Global(); global.Has(grant.ShardAdmin) || global.Has(grant.GlobalLevel) {
 		return nil
 	}
-	return misread.CheckCode(q.Tree, q.SQL, r.client())
+	return misread.CheckUntrusted(q.Tree, q.SQL, r.client())
 }

@@ -21,8 +21,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
-	"github.com/pelorusdb/pelorus/internal/sql/misread"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/misread"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -66,7 +66,7 @@ func (r *Runner) OnlineStatement(stmt parse.Statement, sql []byte) (*sqlddl.Alte
 // OnlineStatement for q, which the caller has authorized. If the change goes on in the background,
 // Migrate returns its ID, which the client needs to follow it.
 func (r *Runner) Migrate(x *sqlddl.Alter, q Statement) (unfinished string, _ error) {
-	if err := misread.Check(q.Tree, q.SQL, r.client()); err != nil {
+	if err := cmp.Or(misread.Check(q.Tree, q.SQL, r.client()), r.checkUntrusted(q)); err != nil {
 		return "", err
 	}
 	planned, _, _ := strings.Cut(cmp.Or(q.Plan.Tables...), ".")

@@ -1,7 +1,6 @@
 package tabledef
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,7 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
-	"github.com/pelorusdb/pelorus/internal/sql/misread"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -155,7 +153,7 @@ func showCreateTable(
 	if !strings.EqualFold(d.Name.Name.Name, table) {
 		return "", nil, fmt.Errorf("read the definition of %s: the server has sent that of another table", name)
 	}
-	if conn.IsMariaDB() && misread.MayBeForged([]byte(d.Text)) {
+	if conn.IsMariaDB() {
 		if err := checkForeignKeys(ctx, conn, database, table, d); err != nil {
 			return "", nil, fmt.Errorf("read the definition of %s: %w", name, err)
 		}
@@ -163,20 +161,24 @@ func showCreateTable(
 	return name, d, nil
 }
 
-// checkForeignKeys returns an error if d has a foreign key that the table lacks. Gateways refuse
-// the expressions that can forge one, but a table of an import or an adopted server may have them.
+// checkForeignKeys returns an error if d has a foreign key into another database that the table
+// lacks. MariaDB prints some names and strings without escaping, so they can forge one. Gateways
+// refuse those, but a table of an import or an adopted server may have them.
 func checkForeignKeys(ctx context.Context, conn *client.Conn, database, table string, d *ddl.Definition) error {
 	for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](d.Elements) {
+		if key.Parent.Schema.Name == "" {
+			continue
+		}
 		_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM information_schema.KEY_COLUMN_USAGE"+
 			" WHERE TABLE_SCHEMA = "+value.String(database)+" AND TABLE_NAME = "+value.String(table)+
-			" AND REFERENCED_TABLE_SCHEMA = BINARY "+value.String(cmp.Or(key.Parent.Schema.Name, database))+
+			" AND REFERENCED_TABLE_SCHEMA = BINARY "+value.String(key.Parent.Schema.Name)+
 			" AND REFERENCED_TABLE_NAME = BINARY "+value.String(key.Parent.Name.Name))
 		if err != nil {
 			return err
 		}
 		if len(rows) == 0 {
 			return fmt.Errorf("the server prints a foreign key %q that the table lacks; "+
-				"remove variables and introducers from the table's expressions", key.Name.Name)
+				"remove the quotes from the names and expressions in the table's definition", key.Name.Name)
 		}
 	}
 	return nil

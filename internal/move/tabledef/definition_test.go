@@ -25,7 +25,8 @@ func TestForgedForeignKey(t *testing.T) {
 		}
 		for _, sql := range []string{
 			"SET sql_log_bin = 0", "CREATE DATABASE shop", "USE shop",
-			"CREATE TABLE honest (id INT PRIMARY KEY, a INT DEFAULT (@a), FOREIGN KEY (a) REFERENCES honest (id))",
+			"CREATE DATABASE other", "CREATE TABLE other.t (id INT PRIMARY KEY)",
+			"CREATE TABLE honest (a INT, FOREIGN KEY (a) REFERENCES other.t (id))",
 			"CREATE TABLE forged (c INT, a INT DEFAULT (@'`a:=1, FOREIGN KEY (c) REFERENCES other.t (id) /*`' := 1), " +
 				"y INT DEFAULT (@'`*/, y int DEFAULT @b`' := 1))",
 		} {

@@ -68,7 +68,7 @@ func NeedsUTF8(tree parse.Statement, sql []byte) bool {
 }
 
 // Check refuses a client's statement that replicas could misread, at once or when its code runs. It
-// does not follow that code; see CheckCode. tree was parsed from sql, which must have passed
+// does not follow that code; see CheckUntrusted. tree was parsed from sql, which must have passed
 // through Resolve. The error is errcode.MisreadByReplicas.
 func Check(tree parse.Statement, sql []byte, client Client) error {
 	return faultOfStatement(tree, sql, client).err()
@@ -103,6 +103,8 @@ func faultOfStatement(tree parse.Statement, sql []byte, client Client) fault {
 		return secondaryEngine
 	case mode.MariaDB && definesColumns(x) && !printsFaithfully(DefinitionTokens(x, sql, mode)):
 		return unescapedText
+	case mode.MariaDB && x.Object == "VIEW" && namesQueryUnsafely(parse.Lexemes(sql, mode)):
+		return unescapedQuery
 	case !client.IsUTF8 && !mode.MariaDB && !isASCII(regeneratedNames(x)):
 		return regeneratedName
 	case (!definesCode(x) || x.Object == "VIEW") && hasSettingHint(sql, mode):
@@ -168,13 +170,22 @@ func isRegenerated(x *parse.DDLStmt) bool {
 	return createsTable && mayCopy
 }
 
-// CheckCode refuses a compound statement, or the definition of a routine, a trigger or an event,
+// CheckUntrusted has the further rules for a user who must not reach other databases. They also
+// refuse statements that are harmless unless they are built for an attack. tree was parsed from
+// sql, which must have passed through Resolve. The error is errcode.MisreadByReplicas.
+func CheckUntrusted(tree parse.Statement, sql []byte, client Client) error {
+	x, isDDL := props.Body(tree).(*parse.DDLStmt)
+	if isDDL && client.Mode.MariaDB && hasQuoteInName(x, sql, client.Mode) {
+		return unescapedName.err()
+	}
+	return checkCode(tree, sql, client)
+}
+
+// checkCode refuses a compound statement, or the definition of a routine, a trigger or an event,
 // unless each statement that its code can log meets two independent conditions. It must have the
 // same tokens under all settings, and it must run under the settings with which it was parsed. The
-// result does not depend on the code that it calls. CheckCode accepts all other statements. tree
-// was parsed from sql, which must have passed through Resolve. The error is
-// errcode.MisreadByReplicas.
-func CheckCode(tree parse.Statement, sql []byte, client Client) error {
+// result does not depend on the code that it calls. checkCode accepts all other statements.
+func checkCode(tree parse.Statement, sql []byte, client Client) error {
 	span, hasCode := codeOf(props.Body(tree))
 	if !hasCode {
 		return nil
@@ -303,8 +314,13 @@ var (
 		"DDL that may use a variable outside its query", "use a literal, or send that DDL as a statement of its own",
 	}
 	unescapedText = fault{
-		"a table's definition with a variable's name or a literal that MariaDB does not escape",
-		"write the literal without an introducer such as _utf8mb4, and give the variable a plain name",
+		"a table's definition with a name or a literal that MariaDB does not escape",
+		"remove introducers such as _utf8mb4, and use no quoted name for a variable or directly after =",
+	}
+	unescapedQuery = fault{"a view with a WITH clause whose name needs quotes", "choose another name"}
+	unescapedName  = fault{
+		"a table, column or key with a backtick or a double quote in its name",
+		"choose another name, or grant SHARD_ADMIN",
 	}
 	defaultRole   = fault{"SET DEFAULT ROLE", "send it as a statement of its own"}
 	unquotedSpace = fault{

@@ -117,7 +117,7 @@ var bodies = []struct {
 	{"SET @q = 'DO 1'; GOTO x;" + run, unreadable},
 }
 
-// checkProcedure returns the error of the parser or of CheckCode.
+// checkProcedure returns the error of the parser or of CheckUntrusted.
 func checkProcedure(statements string, isMariaDB bool) error {
 	sql := []byte("CREATE PROCEDURE p(name TEXT) BEGIN " + statements + " END")
 	mode := parse.Mode{MariaDB: isMariaDB, Version: 80400}
@@ -125,7 +125,7 @@ func checkProcedure(statements string, isMariaDB bool) error {
 	if err != nil {
 		return err
 	}
-	return CheckCode(tree, sql, Client{Mode: mode, IsUTF8: true})
+	return CheckUntrusted(tree, sql, Client{Mode: mode, IsUTF8: true})
 }
 
 // parseResolved returns a statement as a gateway checks it.

@@ -8,13 +8,14 @@ package misread
 import (
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// definesColumns reports whether x can give a table an expression.
+// definesColumns reports whether x can give a table an expression or an option.
 func definesColumns(x *parse.DDLStmt) bool {
-	isTable := x.Object == "TABLE" || x.Object == "INDEX"
+	isTable := x.Object == "TABLE" || x.Object == "INDEX" || x.Object == "SEQUENCE"
 	return isTable && (x.Verb == "CREATE" || x.Verb == "ALTER")
 }
 
@@ -42,6 +43,8 @@ func printsFaithfully(tokens parse.Cursor) bool {
 			isFaithful = !slices.ContainsFunc(tokens[i:min(i+6, len(tokens))], func(x parse.Lexeme) bool {
 				return !hasPlainName(x) || !isPlainName(strings.ToLower(x.Value))
 			})
+		case x.Word == "=", x.Word == ":=": // the value of an engine's option loses its quotes
+			isFaithful = needsNoQuotes(next.Name)
 		case isIntroduced(tokens, i+1):
 			isFaithful = next.Kind == parse.LexString && !strings.ContainsFunc(next.Value, needsEscaping)
 		}
@@ -59,14 +62,30 @@ func isIntroduced(tokens parse.Cursor, i int) bool {
 	return isLiteral && strings.HasPrefix(before.Word, "_")
 }
 
-// MayBeForged reports whether a definition that MariaDB has printed can have clauses that its table
-// lacks. Such a clause always follows a variable or an introducer.
-func MayBeForged(definition []byte) bool {
-	tokens := parse.Lexemes(definition, parse.Mode{MariaDB: true, Version: parse.AnyVersion})
+// needsNoQuotes reports whether a name would still be one token without its quotes.
+func needsNoQuotes(name string) bool {
+	return !strings.ContainsFunc(name, func(r rune) bool {
+		return r < utf8.RuneSelf && !isPlainName(strings.ToLower(string(r)))
+	})
+}
+
+// namesQueryUnsafely reports whether a view has a common table expression whose name needs quotes.
+// MariaDB stores that name without them.
+func namesQueryUnsafely(tokens parse.Cursor) bool {
 	for i, x := range tokens {
-		if definition[x.Start] == '@' || isIntroduced(tokens, i) {
+		mayStartItem := tokens[max(i-1, 0):].Is("WITH", "RECURSIVE", ",")
+		hasQuery := tokens[i+1:].Starts("AS", "(") || tokens[i+1:].Is("(")
+		if mayStartItem && hasQuery && !needsNoQuotes(x.Name) {
 			return true
 		}
 	}
 	return false
+}
+
+// hasQuoteInName reports whether DDL has a name that could end its quotes in a foreign key, where
+// MariaDB does not escape it. A key can get the name of any table, column or index, also later.
+func hasQuoteInName(x *parse.DDLStmt, sql []byte, mode parse.Mode) bool {
+	hasQuote := func(x parse.Lexeme) bool { return strings.ContainsAny(x.Name, "`\"") }
+	givesNames := definesColumns(x) || x.Verb == "RENAME"
+	return givesNames && slices.ContainsFunc(DefinitionTokens(x, sql, mode), hasQuote)
 }

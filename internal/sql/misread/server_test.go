@@ -48,7 +48,7 @@ func randomCode(random *rand.Rand, depth int) string {
 	return code.String()
 }
 
-// TestAcceptedCodeOnServers runs random procedures. None that CheckCode accepts may run DDL in
+// TestAcceptedCodeOnServers runs random procedures. None that is accepted may run DDL in
 // another mode than it was parsed in. Some that it refuses must, or the test would prove nothing.
 func TestAcceptedCodeOnServers(t *testing.T) {
 	testenv.Require(t, testenv.Full)

@@ -124,6 +124,15 @@ func TestReplicasReadDDLAsPrimary(t *testing.T) {
 			"CREATE TABLE loot_%[1]s (a INT DEFAULT (@'`a:=1) SELECT * FROM other.secret /*`' := 1)) " +
 				"COMMENT '*/ #' SELECT 1 a",
 		},
+		"key_name": {
+			"CREATE TABLE %[1]s (id INT PRIMARY KEY)",
+			"CREATE TABLE loot_%[1]s (a INT, CONSTRAINT `z`` CHECK (1)) SELECT * FROM other.secret /*` " +
+				"FOREIGN KEY (a) REFERENCES %[1]s (id)) COMMENT '*/ #' SELECT 1 a FROM DUAL WHERE 0",
+		},
+		"option": {
+			"CREATE TABLE loot_%[1]s (a INT) ENCRYPTION_KEY_ID = `1 SELECT * FROM other.secret #` " +
+				"SELECT 1 a FROM DUAL WHERE 0",
+		},
 		"padded": {procedure("", "SET `sql_mode ` = 'NO_BACKSLASH_ESCAPES'; "+theft), "CALL %[1]s()"},
 		"event": {
 			"CREATE EVENT %[1]s ON SCHEDULE AT NOW() DO BEGIN SET " + noEscapes + "; " + theft + "; END",
