@@ -13,8 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// hostileVariants returns sql with each of its names, strings and numbers replaced in turn, wherever
-// that occurs. The replacements start with the original, and have the word leak after some quote.
+// hostileVariants returns sql with each of its names, strings and numbers replaced in turn,
+// wherever that occurs. The replacements start with the original, and then have the word leak.
 func hostileVariants(sql string, mode parse.Mode) (variants []string) {
 	tokens := parse.Lexemes([]byte(sql), mode)
 	textOf := func(x parse.Lexeme) string { return sql[x.Start:x.End] }
