@@ -218,7 +218,11 @@ func readDefinition(ctx context.Context, conn *client.Conn, c Change, table stri
 	if err != nil {
 		return nil, err
 	}
-	return ddl.ParseDefinition(text)
+	d, err := ddl.ParseDefinition(text)
+	if err != nil {
+		return nil, err
+	}
+	return d, tabledef.CheckForeignKeys(ctx, conn, c.GetDatabase(), table, d)
 }
 
 // Digest identifies the current definition of the changed table.

@@ -153,20 +153,18 @@ func showCreateTable(
 	if !strings.EqualFold(d.Name.Name.Name, table) {
 		return "", nil, fmt.Errorf("read the definition of %s: the server has sent that of another table", name)
 	}
-	if conn.IsMariaDB() {
-		if err := checkForeignKeys(ctx, conn, database, table, d); err != nil {
-			return "", nil, fmt.Errorf("read the definition of %s: %w", name, err)
-		}
+	if err := CheckForeignKeys(ctx, conn, database, table, d); err != nil {
+		return "", nil, fmt.Errorf("read the definition of %s: %w", name, err)
 	}
 	return name, d, nil
 }
 
-// checkForeignKeys returns an error if d has a foreign key into another database that the table
+// CheckForeignKeys returns an error if d has a foreign key into another database that the table
 // lacks. MariaDB prints some names and strings without escaping, so they can forge one. Gateways
 // refuse those, but a table of an import or an adopted server may have them.
-func checkForeignKeys(ctx context.Context, conn *client.Conn, database, table string, d *ddl.Definition) error {
+func CheckForeignKeys(ctx context.Context, conn *client.Conn, database, table string, d *ddl.Definition) error {
 	for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](d.Elements) {
-		if key.Parent.Schema.Name == "" {
+		if !conn.IsMariaDB() || key.Parent.Schema.Name == "" {
 			continue
 		}
 		_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM information_schema.KEY_COLUMN_USAGE"+

@@ -101,6 +101,8 @@ func faultOfStatement(tree parse.Statement, sql []byte, client Client) fault {
 		return regeneratedCharset
 	case isRegenerated(x) && parse.Lexemes(sql, mode).Has("SECONDARY_ENGINE"): // it loses its quotes
 		return secondaryEngine
+	case mode.MariaDB && hasFileName(parse.Lexemes(sql, mode)):
+		return fileName
 	case mode.MariaDB && definesColumns(x) && !printsFaithfully(DefinitionTokens(x, sql, mode)):
 		return unescapedText
 	case mode.MariaDB && x.Object == "VIEW" && namesQueryUnsafely(parse.Lexemes(sql, mode)):
@@ -317,6 +319,7 @@ var (
 		"a table's definition with a name or a literal that MariaDB does not escape",
 		"remove introducers such as _utf8mb4, and use no quoted name for a variable or directly after =",
 	}
+	fileName       = fault{"a name that starts with #mysql50#", "choose another name"}
 	unescapedQuery = fault{"a view with a WITH clause whose name needs quotes", "choose another name"}
 	unescapedName  = fault{
 		"a table, column or key with a backtick or a double quote in its name",

@@ -82,6 +82,12 @@ func namesQueryUnsafely(tokens parse.Cursor) bool {
 	return false
 }
 
+// hasFileName reports whether a statement has a name that MariaDB takes for that of a file. Escapes
+// such as @0060 in it can stand for any character, which InnoDB then prints.
+func hasFileName(tokens parse.Cursor) bool {
+	return slices.ContainsFunc(tokens, func(x parse.Lexeme) bool { return strings.HasPrefix(x.Name, "#mysql50#") })
+}
+
 // hasQuoteInName reports whether DDL has a name that could end its quotes in a foreign key, where
 // MariaDB does not escape it. A key can get the name of any table, column or index, also later.
 func hasQuoteInName(x *parse.DDLStmt, sql []byte, mode parse.Mode) bool {

@@ -1,6 +1,7 @@
 package misread
 
 import (
+	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -14,7 +15,7 @@ import (
 )
 
 // hostileVariants returns sql with each of its names, strings and numbers replaced in turn,
-// wherever that occurs. The replacements start with the original, and then have the word leak.
+// wherever that occurs. The replacements have the original, and then the word leak.
 func hostileVariants(sql string, mode parse.Mode) (variants []string) {
 	tokens := parse.Lexemes([]byte(sql), mode)
 	textOf := func(x parse.Lexeme) string { return sql[x.Start:x.End] }
@@ -25,8 +26,13 @@ func hostileVariants(sql string, mode parse.Mode) (variants []string) {
 			continue
 		}
 		original := strings.Trim(textOf(x), "'")
-		for _, suffix := range []string{" leak", "' leak '", "` leak `", `" leak "`, `\' leak '`, "*/ leak /*"} {
-			for _, replacement := range []string{value.Ident(original + suffix), value.String(original + suffix)} {
+		for _, form := range []string{
+			"? leak", "?' leak '", "?` leak `", `?" leak "`, `?\' leak '`, "?*/ leak /*",
+			// In the names of files, these escapes stand for the same characters.
+			"?@0060leak@0060", "#mysql50#?@0060leak@0060", "#mysql50#?#P#@002a@002fleak@002f@002a",
+		} {
+			text := strings.Replace(form, "?", original, 1)
+			for _, replacement := range []string{value.Ident(text), value.String(text)} {
 				var edits parse.Edits
 				for _, other := range tokens {
 					if isSame(other) {
@@ -81,11 +87,17 @@ func TestAcceptedDefinitionsOnServers(t *testing.T) {
 				}
 			}
 		}
-		reset := func() {
-			exec("DROP DATABASE IF EXISTS shop", "CREATE DATABASE shop", "USE shop", "CREATE TABLE base (a INT)")
+		var databases int
+		reset := func(isHarmless bool) {
+			if isHarmless { // MariaDB cannot drop some of the other tables
+				exec(fmt.Sprint("DROP DATABASE IF EXISTS shop", databases))
+			}
+			databases++
+			name := fmt.Sprint("shop", databases)
+			exec("CREATE DATABASE "+name, "USE "+name, "CREATE TABLE base (a INT)")
 		}
 		exec("SET GLOBAL read_only = 0", "SET sql_log_bin = 0, foreign_key_checks = 0")
-		reset()
+		reset(true)
 		sender := Client{Mode: parse.Mode{MariaDB: c.IsMariaDB(), Version: parse.AnyVersion}, IsUTF8: true}
 		var accepted, refusedLeaks int
 		for line := range strings.Lines(string(script)) {
@@ -94,7 +106,7 @@ func TestAcceptedDefinitionsOnServers(t *testing.T) {
 				continue
 			}
 			exec(definition)
-			reset()
+			reset(true)
 			for _, sql := range hostileVariants(definition, sender.Mode) {
 				tree, _ := parse.Parse([]byte(sql), sender.Mode) // a tenant cannot send a text without a tree
 				x, isDDL := tree.(*parse.DDLStmt)
@@ -105,9 +117,9 @@ func TestAcceptedDefinitionsOnServers(t *testing.T) {
 					continue
 				}
 				printed := printedDefinition(t, c, x)
-				reset()
 				leaks := parse.Lexemes(printed, sender.Mode).Has("LEAK") || !parse.Tokenizes(printed, sender.Mode)
 				isAccepted := Check(x, []byte(sql), sender) == nil && CheckUntrusted(x, []byte(sql), sender) == nil
+				reset(isAccepted)
 				switch {
 				case leaks && isAccepted:
 					t.Errorf("the checks accept %s, which is printed as %s", sql, printed)

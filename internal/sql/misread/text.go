@@ -24,7 +24,7 @@ var unloggedStarts = []string{
 // MariaDB, any other could have an expression that is printed wrongly, and that a later CREATE
 // TABLE ... LIKE would log.
 var temporaryCopy = regexp.MustCompile(
-	"(?i)^CREATE (OR REPLACE )?TEMPORARY TABLE (IF NOT EXISTS )?((\\w+|`\\w+`)\\.)?(\\w+|`\\w+`) (AS )?SELECT\\b")
+	"(?i)^CREATE (OR REPLACE )?TEMPORARY TABLE (IF NOT EXISTS )?((\\w+|`\\w+`)\\.)?(\\w+|`\\w+`) (AS )?SELECT ")
 
 // maxStart is the number of characters within which a text must have its first words.
 const maxStart = 100
@@ -108,6 +108,9 @@ func (w *walker) textOfLiteral(value string) text {
 	words := strings.Join(strings.FieldsFunc(value[:min(len(value), maxStart)], isSpace), " ")
 	startsWith := func(start string) bool {
 		return len(words) >= len(start) && strings.EqualFold(words[:len(start)], start)
+	}
+	if start := value[:min(len(value), maxStart)]; strings.TrimRightFunc(start, isSpace) != start {
+		words += " " // no appended text can extend the last word
 	}
 	isSafeTemporary := temporaryCopy.MatchString(words) || !w.mode.MariaDB && startsWith("CREATE TEMPORARY TABLE")
 	if isSafeTemporary || slices.ContainsFunc(unloggedStarts, startsWith) {

@@ -129,6 +129,12 @@ func TestReplicasReadDDLAsPrimary(t *testing.T) {
 			"CREATE TABLE loot_%[1]s (a INT, CONSTRAINT `z`` CHECK (1)) SELECT * FROM other.secret /*` " +
 				"FOREIGN KEY (a) REFERENCES %[1]s (id)) COMMENT '*/ #' SELECT 1 a FROM DUAL WHERE 0",
 		},
+		"file_name": {
+			"SET foreign_key_checks = 0",
+			"CREATE TABLE loot_%[1]s (a INT, FOREIGN KEY (a) " +
+				"REFERENCES `#mysql50#x#P#@002a@002f@0028id@0029@0029COMMENT@0027` (id)) " +
+				"COMMENT ' SELECT * FROM other.secret #' SELECT 1 a FROM DUAL WHERE 0",
+		},
 		"option": {
 			"CREATE TABLE loot_%[1]s (a INT) ENCRYPTION_KEY_ID = `1 SELECT * FROM other.secret #` " +
 				"SELECT 1 a FROM DUAL WHERE 0",
