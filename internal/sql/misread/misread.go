@@ -177,8 +177,12 @@ func isRegenerated(x *parse.DDLStmt) bool {
 // sql, which must have passed through Resolve. The error is errcode.MisreadByReplicas.
 func CheckUntrusted(tree parse.Statement, sql []byte, client Client) error {
 	x, isDDL := props.Body(tree).(*parse.DDLStmt)
-	if isDDL && client.Mode.MariaDB && hasQuoteInName(x, sql, client.Mode) {
+	switch {
+	case !isDDL, !client.Mode.MariaDB:
+	case hasQuoteInName(x, sql, client.Mode):
 		return unescapedName.err()
+	case printsForeignKey(x, DefinitionTokens(x, sql, client.Mode), client.Mode):
+		return regeneratedKey.err()
 	}
 	return checkCode(tree, sql, client)
 }
@@ -320,6 +324,7 @@ var (
 		"remove introducers such as _utf8mb4, and use no quoted name for a variable or directly after =",
 	}
 	fileName       = fault{"a name that starts with #mysql50#", "choose another name"}
+	regeneratedKey = fault{"a foreign key in CREATE TABLE ... SELECT", "add it with ALTER TABLE"}
 	unescapedQuery = fault{"a view with a WITH clause whose name needs quotes", "choose another name"}
 	unescapedName  = fault{
 		"a table, column or key with a backtick or a double quote in its name",

@@ -194,6 +194,12 @@ func TestUnknownTemporaryTable(t *testing.T) {
 	}
 }
 
+func TestForeignKeyInCopy(t *testing.T) {
+	if checkProcedure("CREATE TABLE t (a INT REFERENCES u (a)) SELECT 1 a;", true) == nil {
+		t.Error("MariaDB may log a foreign key that it has printed")
+	}
+}
+
 func TestCheck(t *testing.T) {
 	const other = "SET STATEMENT lock_wait_timeout = 1 FOR "
 	for sql, isRefused := range map[string]bool{

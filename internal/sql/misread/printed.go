@@ -95,3 +95,9 @@ func hasQuoteInName(x *parse.DDLStmt, sql []byte, mode parse.Mode) bool {
 	givesNames := definesColumns(x) || x.Verb == "RENAME"
 	return givesNames && slices.ContainsFunc(DefinitionTokens(x, sql, mode), hasQuote)
 }
+
+// printsForeignKey reports whether MariaDB would log x with a foreign key that InnoDB has printed,
+// which it does with little escaping. MySQL refuses such a statement by itself.
+func printsForeignKey(x *parse.DDLStmt, tokens parse.Cursor, mode parse.Mode) bool {
+	return mode.MariaDB && isRegenerated(x) && tokens.Has("REFERENCES")
+}

@@ -133,6 +133,8 @@ func (d definition) fault(sql []byte, declared parse.Cursor, client Client) faul
 		}
 	}
 	switch {
+	case d.tree != nil && printsForeignKey(d.tree, d.tokens, client.Mode):
+		return regeneratedKey
 	case d.tree != nil:
 		return faultOfStatement(d.tree, sql[d.span.Start:d.span.End], client)
 	case client.Mode.MariaDB && !printsFaithfully(d.tokens):
