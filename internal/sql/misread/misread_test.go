@@ -62,6 +62,7 @@ var bodies = []struct {
 	{"DECLARE \u00e9 TEXT; ALTER TABLE t ADD CHECK (a <> e);", variableInDDL},
 	{"DECLARE repair, v TEXT; ALTER TABLE t PARTITION BY HASH (a + v);", variableInDDL},
 	{"ALTER EVENT e ON SCHEDULE AT name;", variableInDDL},
+	{"SET @q = '';" + run, unknownText},
 	{"SET DEFAULT ROLE NONE;", defaultRole},
 	{"SET @q = 'SET DEFAULT ROLE NONE';" + run, unknownText},
 	{`SET @q = 'ALTER TABLE t COMMENT "\\""';` + run, unknownText},
@@ -195,8 +196,11 @@ func TestUnknownTemporaryTable(t *testing.T) {
 }
 
 func TestForeignKeyInCopy(t *testing.T) {
-	if checkProcedure("CREATE TABLE t (a INT REFERENCES u (a)) SELECT 1 a;", true) == nil {
-		t.Error("MariaDB may log a foreign key that it has printed")
+	const create = "CREATE TABLE t (a INT REFERENCES u (a)) SELECT 1 a"
+	for _, body := range []string{create + ";", "SET @q = '" + create + "';" + run} {
+		if checkProcedure(body, true) == nil {
+			t.Errorf("MariaDB may log the foreign key of %s", body)
+		}
 	}
 }
 

@@ -126,11 +126,16 @@ func (w *walker) textOfLiteral(value string) text {
 func (w *walker) isSafeDDL(sql string) bool {
 	tree, _ := parse.Parse([]byte(sql), w.mode) // an error leaves no tree
 	x, isDDL := tree.(*parse.DDLStmt)
-	hasComment := strings.Contains(sql, "/*") || len(parse.Comments([]byte(sql), w.mode)) > 0
-	isPlain := isASCII(sql) && !hasComment && isPlainlySpelled(parse.Lexemes([]byte(sql), w.mode), []byte(sql))
-	hidesCode := isDDL && definesCode(x) && x.Object != "VIEW"
-	if !isDDL || !isPlain || hidesCode {
+	if !isDDL {
 		return false
 	}
-	return faultOfStatement(x, []byte(sql), Client{w.mode, w.isUTF8}) == fault{}
+	tokens := parse.Lexemes([]byte(sql), w.mode)
+	hasComment := strings.Contains(sql, "/*") || len(parse.Comments([]byte(sql), w.mode)) > 0
+	isPlain := isASCII(sql) && !hasComment && isPlainlySpelled(tokens, []byte(sql))
+	hidesCode := definesCode(x) && x.Object != "VIEW"
+	if !isPlain || hidesCode {
+		return false
+	}
+	isAccepted := faultOfStatement(x, []byte(sql), Client{w.mode, w.isUTF8}) == fault{}
+	return isAccepted && !printsForeignKey(x, tokens, w.mode)
 }
