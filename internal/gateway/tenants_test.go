@@ -156,7 +156,8 @@ func (b *fixture) codeOfTenants(t *testing.T) {
 		"keeper": {"UPDATE ON main.currency", "reference table main.currency"},
 	} {
 		b.newUser(t, user, "ALL ON mine.*", c.grant)
-		runOrRefuse(t, b.login(t, user, "mine"), "CREATE PROCEDURE refused() "+dynamic+" => "+c.want)
+		const harmless = "BEGIN PREPARE s FROM 'DO 1'; EXECUTE s; END" // any other user may create it
+		runOrRefuse(t, b.login(t, user, "mine"), "CREATE PROCEDURE refused() "+harmless+" => "+c.want)
 	}
 	if small.IsMariaDB() {
 		runOrRefuse(t, small, `CREATE FUNCTION f() RETURNS INT DETERMINISTIC SQL SECURITY INVOKER RETURN 1 => INVOKER
