@@ -158,7 +158,8 @@ func (s *scratch) testTenant() {
 			s.t.Errorf("%s: got %v, want %q", statement, err, reason)
 		}
 	}
-	refused(hides, "shares a merged binlog")
+	refused(hides, "PLR1025")
+	refused("CREATE PROCEDURE hides() BEGIN PREPARE s FROM 'DO 1'; EXECUTE s; END", "shares a merged binlog")
 	refused("CREATE PROCEDURE hides() RENAME TABLE t TO _plr_mine", "PLR")
 	if s.Flavor == servers.MariaDB {
 		refused("BEGIN NOT ATOMIC RENAME TABLE t TO _plr_mine; END", "PLR")
