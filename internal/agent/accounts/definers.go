@@ -11,10 +11,12 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/move/objectdef"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
@@ -99,6 +101,12 @@ func Reassign(ctx context.Context, db *dba.DB, fl *flavor.Flavor, o Object, defi
 				return err
 			}
 		}
+		// A refusal after the first of several triggers would change their order.
+		for _, name := range names {
+			if err := checkCharsets(ctx, c, o.Kind, name); err != nil {
+				return fmt.Errorf("reassign %s: %w", o, err)
+			}
+		}
 		for _, name := range names {
 			definerSQL := ""
 			if name == o.Name {
@@ -129,13 +137,32 @@ func lockTriggers(ctx context.Context, c *dba.Conn, o Object) (names []string, _
 	return names, c.Exec(ctx, "LOCK TABLES "+value.Ident(o.table)+" WRITE")
 }
 
+// checkCharsets returns an error if recreate would change the names or the comment of an object.
+func checkCharsets(ctx context.Context, c *dba.Conn, kind, name string) error {
+	if kind == stored.Event { // recreate alters it, and does not run its definition
+		return nil
+	}
+	if err := c.Exec(ctx, showCreateSettings); err != nil {
+		return err
+	}
+	o := &stored.Object{Kind: &kind, Name: &name}
+	if err := objectdef.Describe(ctx, c.Client(), o); err != nil || !stored.MixesCharsets(o) {
+		return err
+	}
+	return fmt.Errorf("cannot create %s again, because %s; %s",
+		stored.Describe(o), ddl.MixedCharsetsProblem, ddl.MixedCharsetsFix)
+}
+
+// showCreateSettings make a session print definitions without converting them.
+const showCreateSettings = "SET NAMES utf8mb4, sql_mode = '', character_set_results = binary"
+
 // recreate replaces an object under the settings that it was created with. It keeps its definer if
 // definerSQL is empty.
 func recreate(
 	ctx context.Context, c *dba.Conn, fl *flavor.Flavor, kind, name, definerSQL string, log *slog.Logger,
 ) error {
 	object := kind + " " + value.Ident(name)
-	if err := c.Exec(ctx, "SET NAMES utf8mb4, sql_mode = '', character_set_results = binary"); err != nil {
+	if err := c.Exec(ctx, showCreateSettings); err != nil {
 		return err
 	}
 	r, err := c.Query(ctx, "SHOW CREATE "+object, 1)

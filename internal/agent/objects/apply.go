@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/objectdef"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -204,6 +205,10 @@ func (w *writer) replace(ctx context.Context, o *stored.Object) error {
 }
 
 func (w *writer) create(ctx context.Context, o *stored.Object) error {
+	if stored.MixesCharsets(o) {
+		return errcode.Refused("cannot create %s, because %s; %s",
+			stored.Describe(o), ddl.MixedCharsetsProblem, ddl.MixedCharsetsFix)
+	}
 	return w.asDefiner(ctx, o, func(w *writer, o *stored.Object) error {
 		sql, err := w.definitionOf(o)
 		if err != nil {

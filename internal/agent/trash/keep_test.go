@@ -49,6 +49,7 @@ func oddities() map[string]string {
 		"missing definer": "CREATE DEFINER = gone@nowhere TRIGGER ghost" + onUpdate + "1",
 		"sql_mode":        `SET sql_mode = 'ANSI'; CREATE TRIGGER "a b"` + onUpdate + `1 || 2; SET sql_mode = DEFAULT`,
 		"old collation":   "CREATE TRIGGER early" + onUpdate + "1; ALTER DATABASE $DB COLLATE latin1_bin",
+		"latin1 trigger":  "SET NAMES latin1; CREATE TRIGGER `caf\xe9`" + onUpdate + "1; SET NAMES utf8mb4",
 		"lossy text":      "ALTER TABLE t ADD e ENUM('a', '😀') DEFAULT '😀', ADD f FLOAT DEFAULT 1.23456789",
 		"checks":          "ALTER TABLE t ADD CONSTRAINT small CHECK (id < 1000), ADD CHECK (id > -5)",
 		"partitions":      "ALTER TABLE t PARTITION BY HASH (id) PARTITIONS 2; CREATE VIEW v AS SELECT id FROM t",

@@ -56,6 +56,13 @@ func TestDependents(t *testing.T) {
 		t.Run("the root of a deleted subtree is reused", func(t *testing.T) { reuseRoot(newFixture(t, s, related)) })
 		t.Run("an instant rename", func(t *testing.T) { renameInstantly(newFixture(t, s, related)) })
 		t.Run("a key is added and one dropped", func(t *testing.T) { exchangeKeys(newFixture(t, s, related)) })
+		t.Run("a trigger whose text has two character sets", func(t *testing.T) {
+			f := newFixture(t, s, "CREATE TABLE t ("+id+"v int); SET NAMES latin1; "+
+				"CREATE TRIGGER `caf\xe9` BEFORE INSERT ON t FOR EACH ROW SET NEW.v = 1; SET NAMES utf8mb4")
+			if err := f.begin("FORCE"); !errcode.Has(err, errcode.NotOnline) {
+				t.Errorf("got %v, but the trigger could get another name", err)
+			}
+		})
 		t.Run("a child in another database", func(t *testing.T) {
 			f := newFixture(t, s, "CREATE TABLE t ("+id+"v int)")
 			f.in("plain", "CREATE TABLE far (t int, FOREIGN KEY (t) REFERENCES online.t (id))")

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -145,6 +146,9 @@ func triggerObstacles(
 		case isSystemUser(t.definer) && !isSystemUser(systemUsers[0][1]):
 			reasons = append(reasons, "the definer of trigger "+t.Name+" has SYSTEM_USER; "+
 				"run `pelorus schema apply --reassign-definers`")
+		case ddl.MixesCharsets(t.SQL, t.mode(), t.Charset):
+			reasons = append(reasons, "trigger "+t.Name+" cannot be copied, because "+ddl.MixedCharsetsProblem+"; "+
+				ddl.MixedCharsetsFix)
 		// Changing the database's default meanwhile would affect concurrent CREATE TABLE
 		// statements.
 		case t.databaseCollation != rows[0][0].String() && t.usesDatabaseCollation():

@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
 // Scope describes a movement.
@@ -166,6 +167,8 @@ func (s *Selection) check(n *node, source *tabletv1.ReadObjectsResponse, scope S
 		s.refuse(n, "gateways cannot route calls into a package", "replace it with separate routines")
 	case n.GetProblem() != "":
 		s.refuse(n, "the server cannot show it: "+n.GetProblem(), "repair or drop it")
+	case MixesCharsets(n.Object):
+		s.refuse(n, ddl.MixedCharsetsProblem, ddl.MixedCharsetsFix)
 	case foreign >= 0:
 		s.refuse(n, "it uses database "+n.qualifiers[foreign]+", which the target servers do not have",
 			"move what it uses into database "+scope.From+", or drop it")

@@ -68,6 +68,12 @@ func modeOf(o *Object) parse.Mode { return parse.Mode{}.WithSQLMode(o.GetSqlMode
 
 func lexemes(o *Object) parse.Cursor { return parse.Lexemes(o.GetSql(), modeOf(o)) }
 
+// MixesCharsets reports whether the definition of o cannot be run again; see ddl.MixesCharsets.
+func MixesCharsets(o *Object) bool {
+	isInOneCharset := o.GetKind() == View || IsSequence(o)
+	return !isInOneCharset && ddl.MixesCharsets(o.GetSql(), modeOf(o), o.GetCharacterSetClient())
+}
+
 // MayExpire reports whether o is an event that may still have a last execution, because it has AT
 // or ENDS. Its server can then disable it without an entry in the binlog.
 func MayExpire(o *Object) bool {

@@ -89,6 +89,25 @@ func TestSelectRefusesSystemDatabases(t *testing.T) {
 	}
 }
 
+func TestSelectRefusesMixedCharsets(t *testing.T) {
+	for _, test := range []struct {
+		charset, rest string
+		isRefused     bool
+	}{
+		{"latin1", "() COMMENT '\u00e9' DO '\xe9'", true},
+		{"latin1", "() DO '\xe9'", false},
+		{"utf8mb4", "() COMMENT '\u00e9' DO '\u00e9'", false},
+	} {
+		procedure := object(Procedure, "p", test.rest)
+		procedure.CharacterSetClient = &test.charset
+		source := &tabletv1.ReadObjectsResponse{Objects: []*Object{procedure}}
+		s := Select(source, Scope{From: "old", To: "new", Everything: true})
+		if (len(s.Obstacles) > 0) != test.isRefused {
+			t.Errorf("%q in %s has the obstacles %v", test.rest, test.charset, s.Obstacles)
+		}
+	}
+}
+
 func TestTranslate(t *testing.T) {
 	to := Destination{From: "shop", To: "new", Names: map[string]bool{"shop": true, "item": true}, MySQL8: true}
 	o := object(Event, "enable", "ON SCHEDULE EVERY 1 DAY DISABLE ON SLAVE COMMENT 'x' DO "+

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -156,7 +157,35 @@ func showCreateTable(
 	if err := CheckForeignKeys(ctx, conn, database, table, d); err != nil {
 		return "", nil, fmt.Errorf("read the definition of %s: %w", name, err)
 	}
+	if err := checkSecondaryEngine(ctx, conn, database, table, d); err != nil {
+		return "", nil, fmt.Errorf("read the definition of %s: %w", name, err)
+	}
 	return name, d, nil
+}
+
+// plainEngine matches what follows SECONDARY_ENGINE= in CREATE_OPTIONS, if the name is one word.
+var plainEngine = regexp.MustCompile(`^"\w+"( SECONDARY_LOAD="\d")?$`)
+
+// checkSecondaryEngine returns an error if the name of a table's secondary engine may have added
+// clauses to d. MySQL prints that name without quotes. Gateways refuse such a name, but a table of
+// an import or an adopted server may have one.
+func checkSecondaryEngine(ctx context.Context, conn *client.Conn, database, table string, d *ddl.Definition) error {
+	if d.Options.Get("SECONDARY_ENGINE") == nil {
+		return nil
+	}
+	_, rows, err := conn.QueryAll(ctx, "SELECT CREATE_OPTIONS FROM information_schema.TABLES"+
+		" WHERE TABLE_SCHEMA = "+value.String(database)+" AND TABLE_NAME = "+value.String(table))
+	if err != nil {
+		return err
+	}
+	var engine string
+	if len(rows) > 0 {
+		_, engine, _ = strings.Cut(rows[0][0].String(), "SECONDARY_ENGINE=")
+	}
+	if !plainEngine.MatchString(engine) {
+		return errors.New("its SECONDARY_ENGINE is not a plain name; run ALTER TABLE ... SECONDARY_ENGINE = NULL")
+	}
+	return nil
 }
 
 // CheckForeignKeys returns an error if d has a foreign key into another database that the table

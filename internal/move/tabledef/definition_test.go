@@ -43,6 +43,32 @@ func TestForgedForeignKey(t *testing.T) {
 	})
 }
 
+// TestForgedOption has MySQL print a part of a secondary engine's name as an option of the table.
+func TestForgedOption(t *testing.T) {
+	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+		c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		if c.IsMariaDB() {
+			t.Skip("MariaDB has no secondary engines")
+		}
+		if err := c.ExecAll(t.Context(), "SET sql_log_bin = 0", "CREATE DATABASE engines", "USE engines",
+			"CREATE TABLE honest (a INT PRIMARY KEY) STATS_PERSISTENT = 1 COMPRESSION 'none' SECONDARY_ENGINE = rapid",
+			"CREATE TABLE forged (a INT PRIMARY KEY) SECONDARY_ENGINE 'NULL COMMENT ''forged'''",
+		); err != nil {
+			t.Fatal(err)
+		}
+		if _, _, err := showCreateTable(t.Context(), c, "engines", "honest"); err != nil {
+			t.Error(err)
+		}
+		if _, d, err := showCreateTable(t.Context(), c, "engines", "forged"); err == nil {
+			t.Errorf("got %s", d.Text)
+		}
+	})
+}
+
 // TestReadDefinition checks that a table recreated from its definition has byte-identical members
 // and defaults.
 func TestReadDefinition(t *testing.T) {

@@ -296,6 +296,8 @@ func (j *job) listObjects(ctx context.Context, s spreading) (out definedObjects,
 		case len(o.GetSql()) == 0:
 			errs = append(errs, preflight.Obstacle(stored.Describe(o), "it cannot be copied to the other shards: "+
 				cmp.Or(o.GetProblem(), "packages are not supported there"), "repair or drop it"))
+		case stored.MixesCharsets(o):
+			errs = append(errs, preflight.Obstacle(stored.Describe(o), ddl.MixedCharsetsProblem, ddl.MixedCharsetsFix))
 		default:
 			out.code = append(out.code, o)
 		}

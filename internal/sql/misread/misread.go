@@ -20,6 +20,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -83,6 +84,7 @@ func faultOfStatement(tree parse.Statement, sql []byte, client Client) fault {
 	body, mode := props.Body(tree), client.Mode
 	x, isDDL := body.(*parse.DDLStmt)
 	_, isOther := body.(*parse.OtherStmt)
+	hasHeader := isDDL && x.Stored != nil && x.Object != "VIEW"
 	switch {
 	case !isDDL && !isOther:
 	case prefixChangesSettings(tree):
@@ -99,7 +101,7 @@ func faultOfStatement(tree parse.Statement, sql []byte, client Client) fault {
 		return regeneratedDDL
 	case isRegenerated(x) && !client.IsUTF8:
 		return regeneratedCharset
-	case isRegenerated(x) && parse.Lexemes(sql, mode).Has("SECONDARY_ENGINE"): // it loses its quotes
+	case x.Object == "TABLE" && quotesSecondaryEngine(parse.Lexemes(sql, mode)):
 		return secondaryEngine
 	case mode.MariaDB && hasFileName(parse.Lexemes(sql, mode)):
 		return fileName
@@ -109,6 +111,8 @@ func faultOfStatement(tree parse.Statement, sql []byte, client Client) fault {
 		return unescapedQuery
 	case !client.IsUTF8 && !mode.MariaDB && !isASCII(regeneratedNames(x)):
 		return regeneratedName
+	case !client.IsUTF8 && hasHeader && ddl.HasNonASCIIHeader(sql, mode):
+		return mixedCharsets
 	case (!definesCode(x) || x.Object == "VIEW") && hasSettingHint(sql, mode):
 		return settingHint
 	case definesCode(x) && x.Object == "EVENT" &&
@@ -116,6 +120,24 @@ func faultOfStatement(tree parse.Statement, sql []byte, client Client) fault {
 		return unquotedSpace
 	}
 	return fault{}
+}
+
+// quotesSecondaryEngine reports whether the option SECONDARY_ENGINE has a value in quotes. MySQL
+// prints that value without them, for the binlog and for SHOW CREATE TABLE.
+func quotesSecondaryEngine(tokens parse.Cursor) bool {
+	for i, token := range tokens {
+		if token.Word != "SECONDARY_ENGINE" {
+			continue
+		}
+		engine := tokens.At(i + 1)
+		if tokens[i+1:].Is("=", ":=") {
+			engine = tokens.At(i + 2)
+		}
+		if engine.Kind != 0 && engine.Word == "" {
+			return true
+		}
+	}
+	return false
 }
 
 // hasCreateSelect reports whether the code in a statement, if any, has a CREATE TABLE ... SELECT
@@ -299,7 +321,7 @@ var (
 	statementMode   = fault{"SET STATEMENT sql_mode for this statement", "use SET SESSION sql_mode before it"}
 	nestedComment   = fault{"DDL with /*/ after the start of a versioned comment", "remove the versioned comment"}
 	settingHint     = fault{"the hint SET_VAR together with DDL", "use SET SESSION instead"}
-	secondaryEngine = fault{"SECONDARY_ENGINE in CREATE TABLE ... SELECT", "add it with ALTER TABLE"}
+	secondaryEngine = fault{"a SECONDARY_ENGINE in quotes", "remove the quotes"}
 	regeneratedDDL  = fault{
 		"CREATE TABLE ... LIKE or SELECT under the sql_mode NO_BACKSLASH_ESCAPES",
 		"turn that mode off for the statement",
@@ -309,6 +331,9 @@ var (
 	}
 	regeneratedName = fault{
 		"a name of a view or a routine that is neither ASCII nor UTF-8", "run SET NAMES utf8mb4 first",
+	}
+	mixedCharsets = fault{
+		"a name or a comment of stored code that is neither ASCII nor UTF-8", "run SET NAMES utf8mb4 first",
 	}
 	joinedTokens  = fault{"DDL that has other tokens without its versioned comments", "remove their marks"}
 	copiedComment = fault{"DROP with /*! in a comment or a name", "remove those characters"}

@@ -62,6 +62,7 @@ var bodies = []struct {
 	{"DECLARE \u00e9 TEXT; ALTER TABLE t ADD CHECK (a <> e);", variableInDDL},
 	{"DECLARE repair, v TEXT; ALTER TABLE t PARTITION BY HASH (a + v);", variableInDDL},
 	{"ALTER EVENT e ON SCHEDULE AT name;", variableInDDL},
+	{"ALTER TABLE t SECONDARY_ENGINE 'a b';", secondaryEngine},
 	{"SET @q = '';" + run, unknownText},
 	{"SET DEFAULT ROLE NONE;", defaultRole},
 	{"SET @q = 'SET DEFAULT ROLE NONE';" + run, unknownText},
@@ -159,13 +160,19 @@ func TestResolve(t *testing.T) {
 
 func TestOtherCharacterSets(t *testing.T) {
 	for sql, want := range map[string]fault{
-		"CREATE TABLE t\xe9 (a ENUM('\xe9'))":          {},
-		"CREATE TABLE t SELECT '\xe9'":                 regeneratedCharset,
-		"CREATE PROCEDURE p() CREATE TABLE t SELECT 1": regeneratedCharset,
-		"CREATE VIEW v AS SELECT '\xe9'":               {},
-		"CREATE VIEW v (\xe9) AS SELECT 1":             regeneratedName,
-		"DROP VIEW v, v\xe9":                           regeneratedName,
-		"DROP PROCEDURE p\xe9":                         regeneratedName,
+		"CREATE TABLE t\xe9 (a ENUM('\xe9'))":                      {},
+		"CREATE TABLE t SELECT '\xe9'":                             regeneratedCharset,
+		"CREATE PROCEDURE p() CREATE TABLE t SELECT 1":             regeneratedCharset,
+		"CREATE VIEW v AS SELECT '\xe9'":                           {},
+		"CREATE VIEW v (\xe9) AS SELECT 1":                         regeneratedName,
+		"DROP VIEW v, v\xe9":                                       regeneratedName,
+		"CREATE PROCEDURE p() /* \xe9 */ SELECT '\xe9'":            {},
+		"CREATE PROCEDURE p() COMMENT '\xe9' DO 1":                 mixedCharsets,
+		"CREATE FUNCTION f() RETURNS ENUM('\xe9') RETURN 1":        mixedCharsets,
+		"CREATE TRIGGER g AFTER INSERT ON t\xe9 FOR EACH ROW DO 1": mixedCharsets,
+		"ALTER EVENT e RENAME TO \xe9":                             mixedCharsets,
+		"DROP TRIGGER g\xe9":                                       {},
+		"DROP PROCEDURE p\xe9":                                     regeneratedName,
 	} {
 		tree, err := parse.Parse([]byte(sql), parse.Mode{})
 		if err != nil {
@@ -223,6 +230,9 @@ func TestCheck(t *testing.T) {
 		"/*!50003 CREATE*/ /*!50020 DEFINER=`u`@`%`*/ /*!50003 PROCEDURE p() DO 1 */":                         false,
 		"CREATE EVENT e ON SCHEDULE AT NOW() DO DELETE FROM voil\u00e0":                                       true,
 		"CREATE EVENT e ON SCHEDULE AT NOW() DO DELETE FROM `voil\u00e0`":                                     false,
+		"ALTER TABLE t SECONDARY_ENGINE 'NULL COMMENT ''forged'''":                                            true,
+		"CREATE TABLE t (a INT) SECONDARY_ENGINE = `a b`":                                                     true,
+		"ALTER TABLE t ADD secondary_engine INT, SECONDARY_ENGINE = NULL":                                     false,
 		other + hiding: false,
 		"SET STATEMENT sql_mode = '' FOR" + hiding:                           true,
 		other + "SET STATEMENT sql_mode = '' FOR" + hiding:                   true,

@@ -137,6 +137,8 @@ func (d definition) fault(sql []byte, declared parse.Cursor, client Client) faul
 		return regeneratedKey
 	case d.tree != nil:
 		return faultOfStatement(d.tree, sql[d.span.Start:d.span.End], client)
+	case quotesSecondaryEngine(d.tokens):
+		return secondaryEngine
 	case client.Mode.MariaDB && !printsFaithfully(d.tokens):
 		return unescapedText
 	}
