@@ -505,6 +505,7 @@ func (x journalTest) renamesReferencedColumn(t *testing.T) {
 func (x journalTest) reservedNames(t *testing.T) {
 	const denied = 1142
 	x.expectRefusal(t, "CREATE TABLE _PLR_mine (id INT PRIMARY KEY)", denied)
+	x.expectRefusal(t, "ALTER TABLE u ADD CONSTRAINT _plr_mine FOREIGN KEY (id) REFERENCES t (id)", denied)
 	x.expectRefusal(t, "CREATE VIEW w AS SELECT * FROM _rows_of_mine", denied)
 	x.expectRefusal(t, "CREATE PROCEDURE hides() RENAME TABLE u TO `_plr_mine`", denied)
 	if x.c.IsMariaDB() {

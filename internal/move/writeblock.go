@@ -137,8 +137,8 @@ func ListWriteBlocksInSQL(database string) string {
 
 func listWriteBlocksSQL(restriction string) string {
 	return "SELECT trigger_schema, event_object_table, MIN(TIMESTAMPDIFF(SECOND, created, NOW())) FROM " +
-		"information_schema.triggers WHERE " + restriction + "LEFT(trigger_name, " +
-		fmt.Sprint(len(reserved.WriteBlockPrefix)) + ") = " + value.String(reserved.WriteBlockPrefix) +
+		"information_schema.triggers WHERE " + restriction +
+		flavor.HasPrefixSQL("trigger_name", reserved.WriteBlockPrefix) +
 		" AND trigger_schema <> " + value.String(flavor.Sidecar) +
 		" AND NOT " + flavor.HasPrefixSQL("trigger_name", SchemaChangeBlockPrefix) +
 		" GROUP BY trigger_schema, event_object_table"

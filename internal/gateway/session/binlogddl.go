@@ -52,6 +52,19 @@ func (s *Session) checkDDLForBinlog(q *query) error {
 	if i := slices.IndexFunc(objects, isReservedName); i >= 0 && !isCleanup {
 		return errcode.New(errcode.ForbiddenObject, objects[i].Name)
 	}
+	return checkForeignKeyNames(x)
+}
+
+// checkForeignKeyNames refuses a foreign key that workflows would take for one that a migration is
+// moving. They wait for such a key.
+func checkForeignKeyNames(x *parse.DDLStmt) error {
+	for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](x.Elements()) {
+		for _, name := range []string{key.Name.Name, key.Index.Name, key.Parent.Name.Name} {
+			if reserved.HasPrefix(name) {
+				return errcode.New(errcode.ForbiddenObject, name)
+			}
+		}
+	}
 	return nil
 }
 

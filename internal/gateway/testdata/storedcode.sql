@@ -1421,8 +1421,10 @@ UPDATE preset_kept SET k = 3 WHERE k = 2
 SET timestamp = DEFAULT, sql_mode = 'NO_BACKSLASH_ESCAPES'
 @refused CREATE TABLE preset_misread SELECT k, path FROM preset_timed
 SET sql_mode = DEFAULT, character_set_client = latin1
-@refused CREATE TABLE preset_misread SELECT k, name FROM preset_timed
+CREATE TABLE preset_latin SELECT k, name FROM preset_timed
 SET character_set_client = utf8mb4
+INSERT INTO preset_latin (k) VALUES (1)
+SELECT k, HEX(name) FROM preset_latin
 DROP TEMPORARY TABLE preset_brief, preset_listed, preset_timed
 @refused SELECT DEFAULT(k) FROM (SELECT n AS k, d FROM preset_joined) AS x JOIN preset ON preset.id = x.d
 

@@ -63,6 +63,14 @@ func TestDependents(t *testing.T) {
 				t.Errorf("got %v, but the trigger could get another name", err)
 			}
 		})
+		t.Run("a trigger that differs from a write block in an accent", func(t *testing.T) {
+			f := newFixture(t, s, "CREATE TABLE t ("+id+"v int); "+
+				"CREATE TRIGGER p\u00e9lorus_block_plr_x BEFORE INSERT ON t FOR EACH ROW SET NEW.v = 1")
+			must(t, f.begin("FORCE"))
+			must(t, f.settle())
+			f.swap()
+			f.compareQueries(triggersSQL)
+		})
 		t.Run("a child in another database", func(t *testing.T) {
 			f := newFixture(t, s, "CREATE TABLE t ("+id+"v int)")
 			f.in("plain", "CREATE TABLE far (t int, FOREIGN KEY (t) REFERENCES online.t (id))")

@@ -43,9 +43,10 @@ func (f *Flavor) KillProcedureDefinition(app string) string {
 		" QUERY victim; END IF; END IF"
 }
 
-// HasPrefixSQL returns a condition that an expression starts with an ASCII prefix.
+// HasPrefixSQL returns a condition that an expression starts with an ASCII prefix. It compares
+// bytes, because under a collation a user's name with accents could pass for one of Pelorus's own.
 func HasPrefixSQL(expr, prefix string) string {
-	return fmt.Sprintf("LEFT(%s, %d) = %s", expr, len(prefix), value.String(prefix))
+	return fmt.Sprintf("CAST(LEFT(%s, %d) AS BINARY) = %s", expr, len(prefix), value.String(prefix))
 }
 
 // definerPrivileges returns the MySQL privileges for reading stored code, naming its definer, and

@@ -6,6 +6,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
@@ -55,13 +56,13 @@ func (j *Job) RestoreTargetObjects(ctx context.Context, w *run.Work) error {
 // ObjectsNaming returns the views, routines, events and triggers of a server that are in a database
 // or contain its name. Each row has the kind in lower case, the database, the name and the text.
 func (j *Job) ObjectsNaming(ctx context.Context, p *shards.Primary, dbName string) ([][]string, error) {
-	const all = "SELECT 'view' AS kind, table_schema AS home, table_name AS name, view_definition AS text FROM " +
+	all := "SELECT 'view' AS kind, table_schema AS home, table_name AS name, view_definition AS text FROM " +
 		"information_schema.views" +
 		" UNION ALL SELECT LOWER(routine_type), routine_schema, routine_name, COALESCE(routine_definition, '') FROM " +
 		"information_schema.routines" +
 		" UNION ALL SELECT 'event', event_schema, event_name, event_definition FROM information_schema.events" +
 		" UNION ALL SELECT 'trigger', trigger_schema, trigger_name, action_statement FROM " +
-		"information_schema.triggers WHERE trigger_name NOT LIKE '" + reserved.WriteBlockPrefix + "%'"
+		"information_schema.triggers WHERE NOT " + flavor.HasPrefixSQL("trigger_name", reserved.WriteBlockPrefix)
 	name := value.String(dbName)
 	return j.PagedAdminQuery(ctx, p)("SELECT * FROM (" + all +
 		") o WHERE home NOT IN ('sys', 'mysql', 'information_schema', 'performance_schema') AND (home = " + name +

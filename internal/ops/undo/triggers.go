@@ -11,9 +11,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/changes/undo"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
 // No session can turn triggers off, so the undo checks what they have done. Before a trigger first
@@ -32,6 +35,8 @@ type trigger struct {
 	catalog.Trigger
 	reach
 	table *table
+	// foreign has the targets in other databases on which the definer has no privileges.
+	foreign []target
 	// fired is true once the undo has run a statement with the trigger's event.
 	fired bool
 }
@@ -71,10 +76,33 @@ func (r *reversal) loadTriggers(ctx context.Context) error {
 			if x.reach, err = reachOf(db, definition, resolve); err != nil {
 				return fmt.Errorf("find the tables that %s writes: %w", x, err)
 			}
+			if x.foreign, err = r.foreignTargets(ctx, x); err != nil {
+				return fmt.Errorf("read the privileges of the definer of %s: %w", x, err)
+			}
 			t.triggers = append(t.triggers, x)
 		}
 	}
 	return nil
+}
+
+// foreignTargets returns the value of x.foreign. The undo locks its targets as an administrator, and
+// the definer could otherwise choose any table, with an alias that is the name of its database.
+func (r *reversal) foreignTargets(ctx context.Context, x *trigger) ([]target, error) {
+	elsewhere := slices.DeleteFunc(slices.Clone(x.targets), func(t target) bool {
+		return t.database == x.table.database
+	})
+	name, _, _ := strings.Cut(x.Definer, "@")
+	if len(elsewhere) == 0 || !strings.HasPrefix(name, flavor.UserAccountPrefix) {
+		return nil, nil
+	}
+	accounts, err := users.All(ctx, r.catalogs.cluster.Movement.Topo)
+	if err != nil {
+		return nil, err
+	}
+	definer := users.FindDefiner(accounts, grant.Name{User: name}, []string{r.catalogs.keyspaces[x.table.database]})
+	return slices.DeleteFunc(elsewhere, func(t target) bool {
+		return definer != nil && definer.Grants.Sees(t.database)
+	}), nil
 }
 
 // triggers returns those of all tables that satisfy a condition.
@@ -133,6 +161,12 @@ func (r *reversal) checkWatchable(x *trigger) error {
 	if x.unknown != "" {
 		return refusef("%s would fire, and what it changes cannot be checked, because %s; drop the trigger until "+
 			"the undo has ended", x, x.unknown)
+	}
+	for _, t := range x.foreign {
+		if !r.keepsChangesIn(t.database, t.Name) {
+			return refusef("%s may change %s, which the undo does not lock, because the trigger's definer has no "+
+				"privileges on that database; to leave it unchecked, add --keep-trigger-changes %[2]s", x, t)
+		}
 	}
 	for _, t := range x.targets {
 		isRestorable := t.Engine == "InnoDB" && !t.Versioned

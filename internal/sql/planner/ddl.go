@@ -20,6 +20,9 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	if b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, x.Verb+" "+x.Object)
 	}
+	if err := b.checkDroppedOnce(x); err != nil {
+		return nil, err
+	}
 	if p, err := b.dropInSteps(x); p != nil || err != nil {
 		return p, err
 	}

@@ -190,6 +190,8 @@ func (m *modifier) checkTarget(t *dmlTarget) error {
 		// The catalog does not know the keys of a temporary table.
 		return unsupported("of a temporary or missing table, using tables of other keyspaces,",
 			"copy the rows that it needs into a temporary table first")
+	case t.Def == nil && m.b.isTemporary(t.Table.Database.Name, t.Table.Name): // a view means the permanent table
+		return errcode.New(errcode.HiddenByTemporary, t.Table.String())
 	case t.Def == nil:
 		return errcode.New(errcode.MissingTable, t.Table.Database.Name, t.Table.Name)
 	case !m.op.Delete && m.tracks(t) && cmp.Or(t.Def.Engine, "InnoDB") != "InnoDB":

@@ -113,6 +113,26 @@ func (b *builder) checkRenamedTemporary(x *parse.DDLStmt, db *vschema.Database) 
 	return nil
 }
 
+// checkDroppedOnce refuses a DROP TABLE that names a table twice. A server does so while it parses
+// the statement, and therefore neither drops anything nor commits the open transaction.
+func (b *builder) checkDroppedOnce(x *parse.DDLStmt) error {
+	if x.Verb != "DROP" || x.Object != "TABLE" {
+		return nil
+	}
+	named := map[grant.Object]bool{}
+	for _, t := range x.Tables {
+		o := b.objectOf(t)
+		if o.Database == "" { // ddlDatabase reports it
+			return nil
+		}
+		if named[o] {
+			return wire.Errorf(errno.NonUniqueTable, "Not unique table/alias: '%s'", o.Table)
+		}
+		named[o] = true
+	}
+	return nil
+}
+
 // dropInSteps plans a DROP TABLE that names a temporary table, and another table that may not be on
 // the same connection alone. It returns nil for any other statement.
 func (b *builder) dropInSteps(x *parse.DDLStmt) (*plan.Plan, error) {
@@ -141,14 +161,8 @@ func (b *builder) dropInSteps(x *parse.DDLStmt) (*plan.Plan, error) {
 	if len(temporary) == 0 || !needsOtherShards {
 		return nil, nil
 	}
-	// A server makes this check before it drops anything.
-	named := map[grant.Object]bool{}
 	for _, t := range x.Tables {
 		o := b.objectOf(t)
-		if named[o] {
-			return nil, wire.Errorf(errno.NonUniqueTable, "Not unique table/alias: '%s'", o.Table)
-		}
-		named[o] = true
 		b.recordTable(o.Database, o.Table)
 	}
 

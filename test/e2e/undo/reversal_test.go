@@ -387,6 +387,20 @@ func TestGatewayTriggers(t *testing.T) {
 			fx.wantRows(fx.rows("SELECT 40", "SELECT 2"), "SELECT n FROM "+stock, "SELECT COUNT(*) FROM "+sale)
 		})
 	}
+	fixture{c, t, c.DB("shop")}.run("an alias that is the name of a database", fixture.aliasOfDatabase)
+}
+
+// aliasOfDatabase checks that a tenant's trigger cannot make an undo lock depot.stock.
+func (fx fixture) aliasOfDatabase() {
+	fx.exec("CREATE USER tenant", "GRANT ALL ON shop.* TO tenant",
+		"CREATE TABLE bait (id INT PRIMARY KEY)", "CREATE TABLE decoy (stock INT)",
+		"INSERT INTO bait VALUES (1)", "DELETE FROM bait",
+		"CREATE DEFINER = tenant TRIGGER lures AFTER INSERT ON bait FOR EACH ROW "+
+			"UPDATE decoy AS depot SET depot.stock = 0")
+	id := fx.list("--table", "bait")[0].GetId()
+	fx.wantRefusal("depot.stock, which the undo does not lock", id)
+	fx.Pelorus("undo", id, "--keep-trigger-changes", "depot.stock")
+	fx.wantRows(fx.rows("SELECT 1"), "SELECT id FROM bait")
 }
 
 func (fx fixture) triggerExamples() {
