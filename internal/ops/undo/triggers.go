@@ -85,8 +85,8 @@ func (r *reversal) loadTriggers(ctx context.Context) error {
 	return nil
 }
 
-// foreignTargets returns the value of x.foreign. The undo locks its targets as an administrator, and
-// the definer could otherwise choose any table, with an alias that is the name of its database.
+// foreignTargets returns the value of x.foreign. The undo locks its targets as an administrator,
+// and the definer could otherwise choose any table, with an alias that is the name of its database.
 func (r *reversal) foreignTargets(ctx context.Context, x *trigger) ([]target, error) {
 	elsewhere := slices.DeleteFunc(slices.Clone(x.targets), func(t target) bool {
 		return t.database == x.table.database
