@@ -218,6 +218,15 @@ func TestUsesDatabaseCollation(t *testing.T) {
 	}
 }
 
+func TestHasMovingKey(t *testing.T) {
+	for name, want := range map[string]bool{"_plr_0123abcd_fk2": true, "_plr_ibfk_1": false} {
+		definition := "CREATE TABLE t (a int, CONSTRAINT " + name + " FOREIGN KEY (a) REFERENCES p (a))"
+		if got := HasMovingKey(definition); got != want {
+			t.Errorf("%s: got %t", name, got)
+		}
+	}
+}
+
 func TestForeignKeyClauses(t *testing.T) {
 	clauses := []string{
 		"CONSTRAINT `a``b` FOREIGN KEY (`x`, `y`) REFERENCES `p` (`k`, `l`) ON DELETE SET NULL ON UPDATE NO ACTION",

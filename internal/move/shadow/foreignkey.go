@@ -3,6 +3,7 @@ package shadow
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -52,8 +53,12 @@ func (k foreignKey) refersTo(table string) bool {
 
 // isMoving reports whether the cutover of the key's parent has yet to restore the key.
 func (k foreignKey) isMoving() bool {
-	return helperName.MatchString(k.ParentTable) || strings.HasPrefix(k.Name, reserved.HelperTablePrefix)
+	return helperName.MatchString(k.ParentTable) || temporaryKeyName.MatchString(k.Name)
 }
+
+// temporaryKeyName matches the names that a change gives to keys. The prefix alone would also match
+// the names that a server generates for the keys of a user's table _plr.
+var temporaryKeyName = regexp.MustCompile(`^` + reserved.HelperTablePrefix + `[0-9a-f]{8}_`)
 
 // IsMovingKey reports whether a key of an application's table has a temporary name or parent,
 // because the parent is being swapped.

@@ -164,7 +164,7 @@ func showCreateTable(
 }
 
 // plainEngine matches what follows SECONDARY_ENGINE= in CREATE_OPTIONS, if the name is one word.
-var plainEngine = regexp.MustCompile(`^"\w+"( SECONDARY_LOAD="\d")?$`)
+var plainEngine = regexp.MustCompile(`^"[\w$[:^ascii:]]+"( SECONDARY_LOAD="\d")?$`)
 
 // checkSecondaryEngine returns an error if the name of a table's secondary engine may have added
 // clauses to d. MySQL prints that name without quotes. Gateways refuse such a name, but a table of

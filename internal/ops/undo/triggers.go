@@ -35,7 +35,7 @@ type trigger struct {
 	catalog.Trigger
 	reach
 	table *table
-	// foreign has the targets in other databases on which the definer has no privileges.
+	// foreign has the targets in other databases that the definer may not write.
 	foreign []target
 	// fired is true once the undo has run a statement with the trigger's event.
 	fired bool
@@ -100,8 +100,9 @@ func (r *reversal) foreignTargets(ctx context.Context, x *trigger) ([]target, er
 		return nil, err
 	}
 	definer := users.FindDefiner(accounts, grant.Name{User: name}, []string{r.catalogs.keyspaces[x.table.database]})
+	const changesRows = grant.Insert | grant.Update | grant.Delete
 	return slices.DeleteFunc(elsewhere, func(t target) bool {
-		return definer != nil && definer.Grants.Sees(t.database)
+		return definer != nil && definer.Grants.OnAnyColumn(t.database, t.Name)&changesRows != 0
 	}), nil
 }
 
@@ -164,8 +165,8 @@ func (r *reversal) checkWatchable(x *trigger) error {
 	}
 	for _, t := range x.foreign {
 		if !r.keepsChangesIn(t.database, t.Name) {
-			return refusef("%s may change %s, which the undo does not lock, because the trigger's definer has no "+
-				"privileges on that database; to leave it unchecked, add --keep-trigger-changes %[2]s", x, t)
+			return refusef("%s may change %s, which the undo does not lock, because the trigger's definer may "+
+				"not write it; to leave it unchecked, add --keep-trigger-changes %[2]s", x, t)
 		}
 	}
 	for _, t := range x.targets {

@@ -392,7 +392,7 @@ func TestGatewayTriggers(t *testing.T) {
 
 // aliasOfDatabase checks that a tenant's trigger cannot make an undo lock depot.stock.
 func (fx fixture) aliasOfDatabase() {
-	fx.exec("CREATE USER tenant", "GRANT ALL ON shop.* TO tenant",
+	fx.exec("CREATE USER tenant", "GRANT ALL ON shop.* TO tenant", "GRANT SELECT ON depot.* TO tenant",
 		"CREATE TABLE bait (id INT PRIMARY KEY)", "CREATE TABLE decoy (stock INT)",
 		"INSERT INTO bait VALUES (1)", "DELETE FROM bait",
 		"CREATE DEFINER = tenant TRIGGER lures AFTER INSERT ON bait FOR EACH ROW "+
